@@ -33,7 +33,7 @@ use crate::fleet::servers::{ports, round_trips};
 use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_file};
 
 /// How far back rejected connections are counted.
-const REJECTED_WITHIN: Duration = Duration::from_secs(600);
+const REJECTED_CONNECTIONS_WINDOW: Duration = Duration::from_secs(600);
 /// How long a question that needs a quorum may take.
 const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
@@ -50,7 +50,7 @@ const OBSERVE_SCRIPT: Fragment = Fragment::commands(
 #[derive(Debug, Default)]
 pub(crate) struct StatusObservation {
     /// Why the server was not reached, or its script failed.
-    pub unreached: Option<String>,
+    pub server_error: Option<String>,
     /// The results of the script on the server.
     pub server: ServerStatus,
     /// Why etcd could not be asked.
@@ -60,22 +60,22 @@ pub(crate) struct StatusObservation {
     /// The alarms of the whole cluster, by member ID.
     pub alarms: BTreeSet<(u64, Alarm)>,
     /// Why a linearizable read failed; `None` if it passed or was not tried.
-    pub no_quorum: Option<String>,
+    pub quorum_read_error: Option<String>,
     /// Whether a quorum confirmed a read.
-    pub confirmed: bool,
+    pub quorum_confirmed_read: bool,
     /// Whether reads through it pass, and writes do not.
-    pub writes_stall: bool,
+    pub writes_hang_while_reads_work: bool,
     /// Its API, if it answered.
     pub api: Option<ResponsiveApi>,
     /// The finding that the members hold different data. One look has it for all.
-    pub differs: Option<String>,
+    pub data_divergence: Option<String>,
     /// The member list as it has it.
-    pub members: Option<Vec<Member>>,
+    pub member_list: Option<Vec<Member>>,
     pub metrics: Option<Metrics>,
     /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
-    pub fsyncs: Option<FsyncStats>,
+    pub fsync_stats: Option<FsyncStats>,
     /// The results of connecting from the server to each peer just now.
-    pub dialled: BTreeMap<String, DialResult>,
+    pub peer_dial_results: BTreeMap<String, DialResult>,
 }
 
 /// The API of a member that has answered.
@@ -88,29 +88,32 @@ impl std::fmt::Debug for ResponsiveApi {
 }
 
 /// Notes whether the members hold different data. That costs a round trip only if their revisions differ.
-pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, StatusObservation>) {
+pub(crate) async fn record_data_divergence(cluster: &str, looks: &mut BTreeMap<ServerName, StatusObservation>) {
     let asked = |(name, look): (&ServerName, &StatusObservation)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
     let answers: Vec<data_comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
     let found = data_comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
     if let Some(look) = looks.values_mut().next() {
-        look.differs = found.map(|found| found.summary());
+        look.data_divergence = found.map(|found| found.summary());
     }
 }
 
 impl StatusObservation {
     /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
     /// A list alone proves nothing: it may be older or newer than the status.
-    pub(crate) fn has_quorum_without(&self, leader: u64) -> bool {
+    pub(crate) fn has_separate_quorum_from(&self, leader: u64) -> bool {
         let follows_another = self.status.as_ref().is_some_and(|status| status.leader_id != leader);
-        let members = self.members.as_ref().filter(|_| self.confirmed && follows_another);
+        let members = self
+            .member_list
+            .as_ref()
+            .filter(|_| self.quorum_confirmed_read && follows_another);
         members.is_some_and(|members| members.iter().all(|member| member.id != leader))
     }
 }
 
 /// The look at a voter with whom most voters agree, by the rule of the survey.
-pub(crate) fn agreement<'a>(
+pub(crate) fn majority_observation<'a>(
     topology: &Topology,
     looks: &'a BTreeMap<ServerName, StatusObservation>,
 ) -> Option<&'a StatusObservation> {
@@ -119,8 +122,8 @@ pub(crate) fn agreement<'a>(
         .filter(|(_, look)| look.status.as_ref().is_some_and(is_voter_with_leader))
         .collect();
     let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
-        let status = look.status.as_ref().filter(|_| look.confirmed)?;
-        let (leader_id, members) = (status.leader_id, look.members.clone()?);
+        let status = look.status.as_ref().filter(|_| look.quorum_confirmed_read)?;
+        let (leader_id, members) = (status.leader_id, look.member_list.clone()?);
         let has_copied_data = detect_copied_data(
             name.as_str(),
             status.member_id,
@@ -144,47 +147,47 @@ pub(crate) fn agreement<'a>(
 #[derive(Debug, Default)]
 pub(crate) struct ServerStatus {
     /// The state of its service, as systemd names it.
-    pub service: String,
+    pub service_state: String,
     /// Certificates in PEM by file name.
     pub certificates: BTreeMap<String, String>,
-    lent: Option<BorrowedCertificate>,
+    borrowed_certificate: Option<BorrowedCertificate>,
     /// Its clock against ours.
-    pub clock: Option<ClockOffset>,
+    pub clock_offset: Option<ClockOffset>,
     /// The addresses of the servers in its hosts file.
-    pub addresses: BTreeMap<String, String>,
+    pub peer_addresses: BTreeMap<String, String>,
     /// The DNS names of the addresses that may change.
-    pub names: BTreeMap<String, String>,
+    pub peer_dns_names: BTreeMap<String, String>,
     /// Established connections to ports for peers.
-    pub outgoing: Vec<Socket>,
+    pub outgoing_connections: Vec<Socket>,
     /// Established connections to its own port for peers.
-    pub incoming: Vec<Socket>,
+    pub incoming_connections: Vec<Socket>,
     /// The addresses and ports of peers whose streams carry what they say.
-    pub heard: BTreeSet<String>,
+    pub peers_with_live_streams: BTreeSet<String>,
     /// The kernel's round trips by address and port of the peer, in milliseconds.
-    pub round_trips: BTreeMap<String, f64>,
+    pub round_trips_ms: BTreeMap<String, f64>,
     /// The least of them within the last minutes.
-    pub least_round_trips: BTreeMap<String, f64>,
+    pub min_round_trips_ms: BTreeMap<String, f64>,
     /// How many packets it sent on all connections that come from an address, and how many of them were lost.
-    pub packets: BTreeMap<IpAddr, (u64, u64)>,
+    pub packets_sent_and_lost: BTreeMap<IpAddr, (u64, u64)>,
     /// The election timeout in its configuration, in milliseconds.
     pub election_timeout_ms: Option<u32>,
     /// Ports of its member that another process has, and which, while the member does not run.
-    pub ports_taken: Vec<(u16, String)>,
+    pub ports_in_use: Vec<(u16, String)>,
     /// Connections that etcd rejected at its port for peers: how many, from which address, and why.
-    pub rejected: Vec<Rejected>,
+    pub rejected_connections: Vec<RejectedConnections>,
     /// Snapshots that it takes by itself.
-    pub snapshots: Option<ScheduledSnapshotsStatus>,
+    pub scheduled_snapshots: Option<ScheduledSnapshotsStatus>,
 }
 
 impl ServerStatus {
     /// Whether the member's service is active.
-    pub(crate) fn is_active(&self) -> bool {
-        ServiceState::from_active_state(Some(self.service.as_str())).is_active()
+    pub(crate) fn service_is_active(&self) -> bool {
+        ServiceState::from_active_state(Some(self.service_state.as_str())).is_active()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rejected {
+pub(crate) struct RejectedConnections {
     pub count: u64,
     pub address: String,
     pub error: String,
@@ -201,31 +204,31 @@ pub(crate) async fn observe_status(
     let deadline = Instant::now() + within;
     let mut look = StatusObservation::default();
     let late = || format!("no answer within {}", humantime::format_duration(within));
-    match tokio::time::timeout_at(deadline, at_server(connections, cluster, topology, name, within)).await {
+    match tokio::time::timeout_at(deadline, observe_server(connections, cluster, topology, name, within)).await {
         Ok(Ok(server)) => look.server = server,
-        Ok(Err(why)) => look.unreached = Some(why),
-        Err(_) => look.unreached = Some(late()),
+        Ok(Err(why)) => look.server_error = Some(why),
+        Err(_) => look.server_error = Some(late()),
     }
-    if look.unreached.is_some() || !look.server.is_active() {
+    if look.server_error.is_some() || !look.server.service_is_active() {
         return look;
     }
     let Some(etcd_client) =
-        EtcdClient::with_borrowed_certificate(connections, cluster, topology, look.server.lent.take())
+        EtcdClient::with_borrowed_certificate(connections, cluster, topology, look.server.borrowed_certificate.take())
     else {
         look.status_error =
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return look;
     };
-    let dialling = dial_peers(connections, cluster, topology, name, look.server.addresses.clone());
+    let dialling = dial_peers(connections, cluster, topology, name, look.server.peer_addresses.clone());
     let asking = query_member(&etcd_client, name.as_str(), deadline, &mut look);
     let (dialled, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialling), asking);
-    look.dialled = dialled.unwrap_or_default();
+    look.peer_dial_results = dialled.unwrap_or_default();
     if let Some(before) = &look.metrics {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
         let meanwhile = now.and_then(|now| now.fsync_stats(Some(before))).map(FsyncStats::from);
         let all = || before.fsync_stats(None).map(FsyncStats::from);
-        look.fsyncs = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
+        look.fsync_stats = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
     }
     look
 }
@@ -275,17 +278,17 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
     match answered {
         Ok((api, status, (members, written, confirmed))) => {
             look.api = Some(ResponsiveApi(api));
-            look.members = members.ok();
-            look.confirmed = confirmed.is_ok();
+            look.member_list = members.ok();
+            look.quorum_confirmed_read = confirmed.is_ok();
             let mut failed_read = confirmed.err();
             match written {
                 Ok(alarms) => look.alarms = alarms,
-                Err(WriteProbeError::WritesStalled) => look.writes_stall = true,
+                Err(WriteProbeError::WritesStalled) => look.writes_hang_while_reads_work = true,
                 Err(WriteProbeError::ReadFailedToo(error)) => failed_read = failed_read.or(Some(error)),
                 Err(WriteProbeError::RequestRejected) => {}
             }
             // A learner answers no such read.
-            look.no_quorum = failed_read
+            look.quorum_read_error = failed_read
                 .filter(|_| !status.is_learner)
                 .map(|error| error.to_string());
             look.status = Some(status);
@@ -294,7 +297,7 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
     }
 }
 
-async fn at_server(
+async fn observe_server(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
@@ -311,17 +314,17 @@ async fn at_server(
         .map_err(|error| error.to_string())?;
     let own = topology.servers().get(name);
     let own_ports = own.map(|own| format!("{} {}", own.peer_port, own.client_port));
-    let script = script(topology).set("own_ports", own_ports.unwrap_or_default());
+    let script = common_script(topology).set("own_ports", own_ports.unwrap_or_default());
     let output = host
         .run_checked(&script.include(OBSERVE_SCRIPT).timeout(within))
         .await
         .map_err(|error| error.to_string())?;
     let own_port = own.map_or(0, |own| own.peer_port);
-    Ok(read(&output, topology, own_port, clock::system_time()))
+    Ok(parse_server_status(&output, topology, own_port, clock::system_time()))
 }
 
 /// The part of the script that is the same for all servers.
-fn script(topology: &Topology) -> Script {
+fn common_script(topology: &Topology) -> Script {
     let cluster = topology.cluster_name();
     let ports = topology.peer_ports();
     let hex: Vec<String> = ports.iter().map(|port| format!("{port:04X}")).collect();
@@ -334,7 +337,7 @@ fn script(topology: &Topology) -> Script {
         .set("timer", scheduled_snapshots::timer_name(cluster))
         .set("taker", scheduled_snapshots::service_name(cluster))
         .set("copier", scheduled_snapshots::bucket::service_name(cluster))
-        .set("seconds", REJECTED_WITHIN.as_secs().to_string())
+        .set("seconds", REJECTED_CONNECTIONS_WINDOW.as_secs().to_string())
         .include(READ_CONFIG_FUNCTIONS)
         .include(certificates::REPORT_CERTIFICATES_FUNCTION)
         .include(LEND_CERTIFICATE_FUNCTION)
@@ -344,7 +347,12 @@ fn script(topology: &Topology) -> Script {
     )
 }
 
-pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerStatus {
+pub(crate) fn parse_server_status(
+    output: &Output,
+    topology: &Topology,
+    own_port: u16,
+    received: SystemTime,
+) -> ServerStatus {
     let big_endian = output.value("machine").is_some_and(is_big_endian);
     let sockets = |key| {
         output
@@ -369,35 +377,35 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
     });
     let rejected = output.values("rejected").filter_map(|line| {
         let mut words = line.splitn(3, ' ');
-        Some(Rejected {
+        Some(RejectedConnections {
             count: words.next()?.parse().ok()?,
             address: words.next()?.trim_matches(['[', ']']).to_owned(),
             error: words.next()?.replace("\\\"", "\""),
         })
     });
     ServerStatus {
-        service: ServiceState::main_unit(output)
+        service_state: ServiceState::main_unit(output)
             .active_state()
             .unwrap_or_default()
             .to_owned(),
         certificates: certificates::all_reported_pems(output),
-        lent: BorrowedCertificate::from_output(output),
-        clock: ClockOffset::from_two_readings(output, received),
-        addresses: addresses.collect(),
-        names: changing.collect(),
-        outgoing: sockets("out"),
-        incoming: sockets("in")
+        borrowed_certificate: BorrowedCertificate::from_output(output),
+        clock_offset: ClockOffset::from_two_readings(output, received),
+        peer_addresses: addresses.collect(),
+        peer_dns_names: changing.collect(),
+        outgoing_connections: sockets("out"),
+        incoming_connections: sockets("in")
             .into_iter()
             .filter(|socket| socket.local.port() == own_port)
             .collect(),
-        heard: output.values("heard").map(str::to_owned).collect(),
-        round_trips: round_trips::parse_current_ms(output),
-        least_round_trips: round_trips::parse_minimum_ms(output),
-        packets: packets.collect(),
+        peers_with_live_streams: output.values("heard").map(str::to_owned).collect(),
+        round_trips_ms: round_trips::parse_current_ms(output),
+        min_round_trips_ms: round_trips::parse_minimum_ms(output),
+        packets_sent_and_lost: packets.collect(),
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
-        ports_taken: ports::parse_ports_in_use(output),
-        rejected: rejected.collect(),
-        snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster_name()),
+        ports_in_use: ports::parse_ports_in_use(output),
+        rejected_connections: rejected.collect(),
+        scheduled_snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster_name()),
     }
 }
 
@@ -433,26 +441,34 @@ mod tests {
             rejected[]=14 203.0.113.29 tls: \\\"203.0.113.29\\\" does not match\ndate_last=1700000000.100000000\n";
         let mut output = Output::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(120);
-        let look = read(&output, &topology(), 2380, SystemTime::now());
-        assert_eq!(look.addresses["b1"], "203.0.113.21");
+        let look = parse_server_status(&output, &topology(), 2380, SystemTime::now());
+        assert_eq!(look.peer_addresses["b1"], "203.0.113.21");
         assert_eq!(
-            look.outgoing[0].remote,
-            "203.0.113.21:2380".parse().unwrap_or(look.outgoing[0].local)
+            look.outgoing_connections[0].remote,
+            "203.0.113.21:2380"
+                .parse()
+                .unwrap_or(look.outgoing_connections[0].local)
         );
-        assert_eq!((look.outgoing.len(), look.incoming.len()), (1, 1));
-        assert!((look.round_trips["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
-        assert!((look.least_round_trips["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
-        assert!(look.heard.contains("203.0.113.21:2380"));
-        assert_eq!(look.packets[&"203.0.113.21".parse::<IpAddr>().unwrap()], (1200, 31));
+        assert_eq!(
+            (look.outgoing_connections.len(), look.incoming_connections.len()),
+            (1, 1)
+        );
+        assert!((look.round_trips_ms["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
+        assert!((look.min_round_trips_ms["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
+        assert!(look.peers_with_live_streams.contains("203.0.113.21:2380"));
+        assert_eq!(
+            look.packets_sent_and_lost[&"203.0.113.21".parse::<IpAddr>().unwrap()],
+            (1200, 31)
+        );
         assert_eq!(look.election_timeout_ms, Some(1000));
-        assert_eq!(look.ports_taken, [(2380, "nc (process 7)".to_owned())]);
-        let rejected = Rejected {
+        assert_eq!(look.ports_in_use, [(2380, "nc (process 7)".to_owned())]);
+        let rejected = RejectedConnections {
             count: 14,
             address: "203.0.113.29".to_owned(),
             error: "tls: \"203.0.113.29\" does not match".to_owned(),
         };
-        assert_eq!(look.rejected, [rejected]);
-        assert!(look.clock.is_some());
-        assert_eq!(look.snapshots, None);
+        assert_eq!(look.rejected_connections, [rejected]);
+        assert!(look.clock_offset.is_some());
+        assert_eq!(look.scheduled_snapshots, None);
     }
 }

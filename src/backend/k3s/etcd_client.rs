@@ -20,18 +20,18 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Secret};
 
 /// Where the etcd in k3s tells what it measures, without TLS, on the loopback address alone.
-const METRICS: u16 = 2381;
+const METRICS_PORT: u16 = 2381;
 /// Where it listens for its peers.
-pub(super) const PEERS: u16 = ETCD_PORTS[1];
+pub(super) const PEER_PORT: u16 = ETCD_PORTS[1];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The certificate with which k3s on this server talks to etcd. `None` where it has none.
-pub async fn certificate(host: &Host) -> Option<TlsMaterial> {
-    Some(lent(host).await?.0)
+pub async fn read_client_certificate(host: &Host) -> Option<TlsMaterial> {
+    Some(read_certificate_and_running(host).await?.0)
 }
 
 /// The same, and whether k3s runs there.
-async fn lent(host: &Host) -> Option<(TlsMaterial, bool)> {
+async fn read_certificate_and_running(host: &Host) -> Option<(TlsMaterial, bool)> {
     let script = Script::new("reading k3s' certificate for etcd")
         .line("if service_runs k3s.service; then tell runs yes; fi")
         .set("folder", format!("{DEFAULT_DATA_DIR}/server/tls/etcd"))
@@ -47,13 +47,17 @@ async fn lent(host: &Host) -> Option<(TlsMaterial, bool)> {
 }
 
 /// A certificate that has not ended, from `prefer` or another server. One where k3s runs comes first: after a restore, the stopped ones may have other CAs.
-pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, prefer: &str) -> Option<TlsMaterial> {
+pub async fn borrow_certificate(
+    connections: &Connections,
+    cluster: &K3sClusterModel,
+    prefer: &str,
+) -> Option<TlsMaterial> {
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
         let host = connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
         let now = clock::now();
-        lent(&host)
+        read_certificate_and_running(&host)
             .await
             .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
     });
@@ -74,7 +78,7 @@ pub async fn metrics_of(
             .ok()?;
         let target = ApiTarget {
             address: [127, 0, 0, 1].into(),
-            port: METRICS,
+            port: METRICS_PORT,
             previous_port_lookup: None,
             tls: None,
             server_name: name.clone(),
@@ -88,7 +92,7 @@ pub async fn metrics_of(
 }
 
 /// Closes stale connections, which could keep the members unhealthy. `names` are those of the servers by the IDs of their members.
-pub async fn end_stale_connections(
+pub async fn close_stale_connections(
     connections: &Connections,
     cluster: &K3sClusterModel,
     translation: Option<&AddressTranslation>,
@@ -99,14 +103,14 @@ pub async fn end_stale_connections(
     let dialled = |(from, lost): (String, ConnectedPeers)| {
         let members = translation.member_addresses().iter();
         let lost = members.filter(|(name, _)| lost.contains(name.as_str()));
-        let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEERS).into());
+        let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEER_PORT).into());
         (from, addresses.collect())
     };
     let stale = StaleConnectionCloser {
         connections,
         servers: &cluster.servers,
         unit_name: "k3s.service",
-        peer_ports: &BTreeSet::from([PEERS]),
+        peer_ports: &BTreeSet::from([PEER_PORT]),
         idle_timeout_ms: peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
     };
     let lost = async {

@@ -10,16 +10,20 @@ pub mod unit;
 use crate::etcd::binary;
 use crate::host::{Fragment, MOUNT_FUNCTIONS};
 
-const INSTALLED: Fragment = Fragment::functions(include_str!("installed.sh"), &[]);
-const REMOVE: Fragment = Fragment::functions(include_str!("remove.sh"), &[MOUNT_FUNCTIONS, INSTALLED]);
-const PROGRAM: Fragment = Fragment::functions(include_str!("program.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
+const INSTALLED_BINARY_FUNCTIONS: Fragment = Fragment::functions(include_str!("installed.sh"), &[]);
+const REMOVE_K3S_FUNCTIONS: Fragment = Fragment::functions(
+    include_str!("remove.sh"),
+    &[MOUNT_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS],
+);
+const BINARY_INFO_FUNCTIONS: Fragment =
+    Fragment::functions(include_str!("program.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
 
 /// The folder for a cluster's files on its servers.
-pub fn directory(cluster: &str) -> String {
+pub fn cluster_config_dir(cluster: &str) -> String {
     format!("/etc/etcd-k3s/{cluster}")
 }
 
 /// The shell functions `datastore_authority` and `trusts_former FOLDER`.
-pub const TRUST: Fragment = Fragment::functions(include_str!("trust.sh"), &[]);
+pub const DATASTORE_CA_FUNCTIONS: Fragment = Fragment::functions(include_str!("trust.sh"), &[]);
 /// The shell functions `tell_options`, `tell_join_token`, `tell_agent_token`, `was_removed` and `as_planned [FILE]`.
-pub const PROBES: Fragment = Fragment::functions(include_str!("probes.sh"), &[]);
+pub const REPORT_K3S_FUNCTIONS: Fragment = Fragment::functions(include_str!("probes.sh"), &[]);

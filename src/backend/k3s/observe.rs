@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{PROBES, unit};
+use super::{REPORT_K3S_FUNCTIONS, unit};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
 use crate::core::membership::server_location::MachineIdentity;
@@ -16,63 +16,63 @@ use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::server_location;
 use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, remote_text};
 
-const OBSERVE: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
         HAS_WAL_FUNCTION,
         AWAIT_START_FUNCTIONS,
         TOKEN_FUNCTIONS,
-        PROBES,
+        REPORT_K3S_FUNCTIONS,
     ],
 );
 
 #[derive(Clone, Debug, Default)]
-pub struct Observation {
+pub struct K3sServerObservation {
     /// For the decisions.
-    pub holding: ServerContents,
+    pub contents: ServerContents,
     /// Its rules, if it has any and they are in force.
-    pub rules: Option<String>,
+    pub active_nft_rules: Option<String>,
     /// Why it can take no rules. With a `datastore` that is no reason to refuse it.
-    pub no_nftables: Option<String>,
+    pub nftables_problem: Option<String>,
     /// Whether its kernel lacks `nft_fib_ipv4`, which only some rules use.
-    pub no_fib: bool,
+    pub lacks_fib_module: bool,
     /// Whether its cluster has an agent token, or had one.
     pub had_agent_token: bool,
     /// Data of a previous k3s, which was set aside.
-    pub aside: Vec<String>,
+    pub moved_aside_data_dirs: Vec<String>,
     /// Its options, as this provider wrote them.
-    pub options: Option<String>,
+    pub options_yaml: Option<String>,
     /// The authority of the certificates that its etcd shows to peers.
     pub peer_ca_pem: Option<String>,
     /// Whether it was stopped when no other member of its cluster was left, with its data in place.
-    pub resting: bool,
+    pub is_stopped_with_data: bool,
     /// Whether its delete left it running, since its cluster may stay.
-    pub left_running: bool,
+    pub was_left_running_by_delete: bool,
     /// The services of its links that are stopped.
-    pub stopped: Vec<String>,
+    pub stopped_link_units: Vec<String>,
     /// Whether its keys for links are to be replaced.
-    pub keys_due: bool,
+    pub link_keys_need_rotation: bool,
     /// Whether its firewall drops its own packets to its member address.
-    pub address_blocked: bool,
+    pub member_address_is_blocked: bool,
     pub machine: MachineIdentity,
-    pub reconnect: ObservedReconnect,
+    pub reconnect_service: ObservedReconnect,
 }
 
-impl Observation {
+impl K3sServerObservation {
     /// One of the options that this provider wrote.
-    pub fn option(&self, name: &str) -> Option<String> {
-        let options = yaml::parse_options(self.options.as_deref()?).ok()?;
+    pub fn k3s_option(&self, name: &str) -> Option<String> {
+        let options = yaml::parse_options(self.options_yaml.as_deref()?).ok()?;
         Some(options.get(name)?.as_str()?.to_owned())
     }
 }
 
-pub fn script(cluster: &K3sClusterModel) -> Script {
+pub fn observe_script(cluster: &K3sClusterModel) -> Script {
     let table = ClusterName::parse(&cluster.name).map(|name| translation::nft_table_name(&name));
-    reconnect::add_observe_steps(Script::new("observing the server"), &unit::instance(&cluster.name))
+    reconnect::add_observe_steps(Script::new("observing the server"), &unit::instance_name(&cluster.name))
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
-        .include(OBSERVE)
+        .include(OBSERVE_SCRIPT)
         .line(server_location::IDENTIFY_MACHINE_SCRIPT)
 }
 
@@ -80,12 +80,15 @@ pub fn script(cluster: &K3sClusterModel) -> Script {
 ///
 /// # Errors
 /// If the script can't run.
-pub async fn observe(host: &Host, cluster: &K3sClusterModel) -> Result<Observation, RunError> {
-    Ok(observation(&host.run_checked(&script(cluster)).await?, cluster))
+pub async fn observe(host: &Host, cluster: &K3sClusterModel) -> Result<K3sServerObservation, RunError> {
+    Ok(parse_observation(
+        &host.run_checked(&observe_script(cluster)).await?,
+        cluster,
+    ))
 }
 
 /// Parses the output of the observing script.
-pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
+pub fn parse_observation(output: &Output, cluster: &K3sClusterModel) -> K3sServerObservation {
     let data = match (cluster.datastore.is_some(), output.value("data")) {
         (_, None) | (true, _) => DatastoreState::Empty,
         (false, Some("etcd")) => DatastoreState::EtcdData,
@@ -97,8 +100,8 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         .filter(|_| output.value("in-force").is_some());
     // The update that writes the rules writes the ID too.
     let rules = rules.filter(|_| output.value("id").is_some());
-    Observation {
-        holding: ServerContents {
+    K3sServerObservation {
+        contents: ServerContents {
             cluster_id: output.value("id").map(str::to_owned),
             cluster_name: remote_text::sanitize_name(output.value("name").unwrap_or_default()),
             has_bootstrap_permit: output.value("permit").is_some(),
@@ -112,32 +115,32 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
                 .values("lacks")
                 .next()
                 .filter(|what| cluster.datastore.is_none() || *what == "systemd")
-                .map(lacking),
+                .map(missing_requirement_message),
         },
-        rules: rules.map(str::to_owned),
-        no_nftables: output
+        active_nft_rules: rules.map(str::to_owned),
+        nftables_problem: output
             .values("lacks")
             .find(|what| !["systemd", "ip"].contains(what))
-            .map(lacking),
-        no_fib: output.value("no-fib").is_some(),
+            .map(missing_requirement_message),
+        lacks_fib_module: output.value("no-fib").is_some(),
         had_agent_token: output.value("had-agent-token").is_some(),
-        aside: output.values("aside").map(str::to_owned).collect(),
-        options: output.multiline_value("options").map(str::to_owned),
+        moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
+        options_yaml: output.multiline_value("options").map(str::to_owned),
         peer_ca_pem: output.multiline_value("peer-authority").map(str::to_owned),
-        resting: output.value("resting").is_some(),
-        left_running: output.value("object").is_some_and(was_left_running),
-        stopped: output.values("stopped").map(remote_text::sanitize_name).collect(),
-        keys_due: output.value("link-keys-due").is_some(),
-        address_blocked: false,
-        reconnect: ObservedReconnect::from_output(output),
+        is_stopped_with_data: output.value("resting").is_some(),
+        was_left_running_by_delete: output.value("object").is_some_and(was_left_running),
+        stopped_link_units: output.values("stopped").map(remote_text::sanitize_name).collect(),
+        link_keys_need_rotation: output.value("link-keys-due").is_some(),
+        member_address_is_blocked: false,
+        reconnect_service: ObservedReconnect::from_output(output),
         machine: server_location::parse_machine_identity(output, |name| Some(remote_text::sanitize_name(name))),
     }
 }
 
-/// Why a server with [`Observation::no_fib`] can't take rules that use the module.
-pub(crate) const NO_FIB: &str = "has a kernel without the module nft_fib_ipv4, which its rules for other networks need. Load the module, or use a different kernel";
+/// Why a server with [`K3sServerObservation::lacks_fib_module`] can't take rules that use the module.
+pub(crate) const MISSING_FIB_MODULE_MESSAGE: &str = "has a kernel without the module nft_fib_ipv4, which its rules for other networks need. Load the module, or use a different kernel";
 
-fn lacking(what: &str) -> String {
+fn missing_requirement_message(what: &str) -> String {
     match what.split_once(' ') {
         Some(("kernel", why)) => format!(
             "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat and nft_masq, \
@@ -153,10 +156,10 @@ fn lacking(what: &str) -> String {
 }
 
 /// The servers in the form that the decisions take.
-pub fn to_decision_input(observations: &ResultsByServer<Observation>) -> BTreeMap<String, ObservedServer> {
+pub fn to_decision_input(observations: &ResultsByServer<K3sServerObservation>) -> BTreeMap<String, ObservedServer> {
     let seen = observations.iter().map(|(name, outcome)| {
         let seen = match outcome {
-            Ok(observation) => ObservedServer::Reachable(observation.holding.clone()),
+            Ok(observation) => ObservedServer::Reachable(observation.contents.clone()),
             Err(error) => ObservedServer::Unreachable(error.to_string()),
         };
         (name.clone(), seen)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::backend::k3s::PROGRAM;
+use crate::backend::k3s::BINARY_INFO_FUNCTIONS;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{ServerTokenState, TokenFingerprint};
 use crate::fleet::servers::connections::Connections;
@@ -11,15 +11,18 @@ use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS, Script, remote_text};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-const PEERS: Fragment = Fragment::commands(include_str!("peers.sh"), &[PROGRAM]);
-const DELETE: Fragment = Fragment::commands(include_str!("delete.sh"), &[PRIVILEGE_FUNCTIONS]);
+const VERSION_AND_TOKENS_SCRIPT: Fragment = Fragment::commands(include_str!("peers.sh"), &[BINARY_INFO_FUNCTIONS]);
+const DELETE_NODE_OBJECT_SCRIPT: Fragment = Fragment::commands(include_str!("delete.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// Asks all servers. Those that are not reached are left out.
-pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTreeMap<String, ServerTokenState> {
+pub async fn query_versions_and_tokens(
+    connections: &Connections,
+    cluster: &K3sClusterModel,
+) -> BTreeMap<String, ServerTokenState> {
     let script = &Script::new("comparing k3s' version and token")
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
-        .include(PEERS);
+        .include(VERSION_AND_TOKENS_SCRIPT);
     let asked = run_on_each_server(
         connections,
         &cluster.servers,
@@ -44,8 +47,8 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
 
 /// What Kubernetes keeps of a node.
 #[derive(Clone, Copy)]
-pub enum Object<'a> {
-    Password,
+pub enum NodeObject<'a> {
+    PasswordSecret,
     Node,
     /// The Node, if its InternalIP is not this address or its deletion has begun. The step waits until it is gone.
     StaleNode(&'a str),
@@ -55,17 +58,17 @@ pub enum Object<'a> {
 ///
 /// # Errors
 /// What failed on the last server, if it succeeds on none.
-pub async fn delete_object(
+pub async fn delete_node_object(
     connections: &Connections,
     cluster: &K3sClusterModel,
     on: &[&String],
     node: &str,
-    object: Object<'_>,
+    object: NodeObject<'_>,
 ) -> Result<(), String> {
     let (object, address) = match object {
-        Object::Password => (format!("secret/{node}.node-password.k3s"), ""),
-        Object::Node => (format!("node/{node}"), ""),
-        Object::StaleNode(address) => (format!("node/{node}"), address),
+        NodeObject::PasswordSecret => (format!("secret/{node}.node-password.k3s"), ""),
+        NodeObject::Node => (format!("node/{node}"), ""),
+        NodeObject::StaleNode(address) => (format!("node/{node}"), address),
     };
     let script = Script::new("deleting an object of Kubernetes")
         .set("cluster", &cluster.name)
@@ -73,7 +76,7 @@ pub async fn delete_object(
         .set("object", object)
         .set("address", address)
         .timeout(QUERY_TIMEOUT * 3)
-        .include(DELETE);
+        .include(DELETE_NODE_OBJECT_SCRIPT);
     let mut outcome = Ok(());
     for server in on.iter().filter_map(|name| cluster.servers.get(*name)) {
         outcome = match connections.connect(server, QUERY_TIMEOUT / 3, false).await {

@@ -1,6 +1,6 @@
 //! The files that the translation and k3s need on a server.
 
-use super::{INSTALLED, TRUST, directory};
+use super::{DATASTORE_CA_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, cluster_config_dir};
 use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{AddressTranslation, ClusterName, ServerName};
 use crate::etcd::reconnect;
@@ -11,12 +11,12 @@ use crate::host::unit::{FIREWALL_UNITS, NETWORK_ONLINE_TARGET, RestartPolicy, St
 use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, manual_commands};
 
 /// The name of the unit that puts the translation into place, without its ending.
-pub fn name(cluster: &str) -> String {
+pub fn translation_unit_name(cluster: &str) -> String {
     format!("etcd-k3s-{cluster}")
 }
 
 /// The cluster's name in the names of its links and of its service for silent connections. An `etcd_cluster` may have the plain name.
-pub fn instance(cluster: &str) -> String {
+pub fn instance_name(cluster: &str) -> String {
     format!("k3s_{cluster}")
 }
 
@@ -25,16 +25,16 @@ fn fill_placeholders(text: &str, cluster: &ClusterName, table: &str) -> String {
 }
 
 /// The script that starts k3s.
-pub fn guard(cluster: &str) -> String {
+pub fn render_guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_WAL_FUNCTION}{INSTALLED}{TRUST}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{HAS_WAL_FUNCTION}{INSTALLED_BINARY_FUNCTIONS}{DATASTORE_CA_FUNCTIONS}{guard}"
     )
 }
 
 /// The service that puts the translation into place before `service`, the one that checks it, and the timer of that.
 fn translation_units(cluster: &str, service: &str) -> [String; 3] {
-    let etc = directory(cluster);
+    let etc = cluster_config_dir(cluster);
     let description = format!("Addresses of the etcd of k3s cluster {cluster}");
     let sandbox = Sandbox {
         capabilities: "CAP_NET_ADMIN",
@@ -60,14 +60,14 @@ fn translation_units(cluster: &str, service: &str) -> [String; 3] {
 }
 
 /// One server's translation: its rules and address, and the units that restore them at boot or after removal.
-pub fn translation(
+pub fn translation_files(
     cluster: &ClusterName,
     server: &ServerName,
     all: &AddressTranslation,
     service: &str,
 ) -> Vec<FileSpec> {
-    let etc = directory(cluster.as_str());
-    let unit = name(cluster.as_str());
+    let etc = cluster_config_dir(cluster.as_str());
+    let unit = translation_unit_name(cluster.as_str());
     let address = all
         .extra_member_address(server)
         .map_or_else(String::new, |address| format!("{address}\n"));
@@ -88,12 +88,12 @@ pub fn translation(
 
 /// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
 pub fn manual_cleanup_command(cluster: &str) -> String {
-    let (etc, unit, units) = (directory(cluster), name(cluster), UNIT_DIR);
+    let (etc, unit, units) = (cluster_config_dir(cluster), translation_unit_name(cluster), UNIT_DIR);
     let table = ClusterName::parse(cluster)
         .map(|name| nft_table_name(&name))
         .unwrap_or_default();
     let stop = manual_commands::disable(&format!("k3s {unit}-check.timer {unit}"));
-    let instance = instance(cluster);
+    let instance = instance_name(cluster);
     format!(
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
          {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
@@ -105,9 +105,9 @@ pub fn manual_cleanup_command(cluster: &str) -> String {
 }
 
 /// The unit of k3s itself.
-pub fn k3s(cluster: &str, translated: bool) -> String {
-    let etc = directory(cluster);
-    let translation = format!("{}.service", name(cluster));
+pub fn render_k3s_unit(cluster: &str, translated: bool) -> String {
+    let etc = cluster_config_dir(cluster);
+    let translation = format!("{}.service", translation_unit_name(cluster));
     let needs: &[&str] = if translated {
         &[NETWORK_ONLINE_TARGET, &translation]
     } else {
@@ -133,7 +133,7 @@ mod tests {
     use crate::etcd::unit::assert_exposure_at_most;
 
     #[test]
-    fn systemd_finds_little_that_the_translation_may_do() {
+    fn systemd_rates_the_translation_units_as_well_sandboxed() {
         let [up, check, _timer] = translation_units("main", "k3s.service");
         assert_exposure_at_most(2.2, &up);
         assert_exposure_at_most(2.2, &check);
@@ -142,18 +142,26 @@ mod tests {
     #[test]
     fn the_units_keep_their_bytes() {
         let translation = translation_units("main", "k3s.service").concat();
-        insta::assert_snapshot!([translation, k3s("main", true), k3s("main", false)].concat() + "(end)");
+        insta::assert_snapshot!(
+            [
+                translation,
+                render_k3s_unit("main", true),
+                render_k3s_unit("main", false)
+            ]
+            .concat()
+                + "(end)"
+        );
     }
 
     #[test]
-    fn a_program_that_others_can_change_is_not_started_and_uses_up_no_permit() {
+    fn a_binary_that_others_can_change_is_not_started_and_uses_up_no_permit() {
         let folder = tempfile::tempdir().expect("a folder");
         let (here, program) = (folder.path().join("here"), folder.path().join("k3s"));
         std::fs::create_dir(&here).expect("a folder");
         std::fs::write(&program, "#!/bin/sh\necho started\n").expect("a file");
         std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");
         std::fs::write(here.join("founding-permit"), "id").expect("a file");
-        let guard = guard("main").replace("/etc/etcd-k3s/main", &here.display().to_string());
+        let guard = render_guard("main").replace("/etc/etcd-k3s/main", &here.display().to_string());
         let options = here.join("options.yaml");
         std::fs::write(&options, "debug: false\n").expect("a file");
         let guard = guard.replace(

@@ -1,7 +1,7 @@
 //! Import of roles, users and access control: the cluster is read back from its servers, the rest from etcd.
 
-use super::{failure, name_not_text};
-use crate::blocks::import::{find, given};
+use super::{error_diagnostic, unrepresentable_name_refusal};
+use crate::blocks::import::{import_id, read_cluster};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::schema::identity::IDENTITY;
@@ -15,7 +15,7 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::{UnsafeTextError, as_safe_text};
 
 /// The attributes of the identity. They include a name if a cluster can have several such resources.
-pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
+pub fn identity_attributes(name: Option<&'static str>) -> Vec<Attribute> {
     let cluster = IDENTITY.cluster().attribute();
     let name = name.map(|description| IDENTITY.name().attribute().describe(description));
     [Some(cluster), name, Some(IDENTITY.servers().attribute())]
@@ -37,7 +37,7 @@ pub fn identity_from_state(state: &Value, named: bool) -> Value {
 }
 
 /// A state that the read after it completes. `named` is the attribute that gets the name.
-pub async fn take_over(
+pub async fn import_resource(
     connections: &Connections,
     what: &'static str,
     request: &ImportRequest,
@@ -55,38 +55,38 @@ async fn imported_state(
     request: &ImportRequest,
     named: Option<Field<String>>,
 ) -> Result<(Value, Diagnostics), Diagnostics> {
-    let (given, name) = given::in_cluster(request, what, named.is_some())?;
+    let (given, name) = import_id::parse_entity_import(request, what, named.is_some())?;
     // Terraform would normalize the name, and then manage another key, user or role.
     if let Some(name) = name
         .as_ref()
         .filter(|name| as_safe_text(name.as_bytes()) == Err(UnsafeTextError::NotNormalized))
     {
-        let refusal = name_not_text(
+        let refusal = unrepresentable_name_refusal(
             name.as_bytes(),
             UnsafeTextError::NotNormalized,
             "Manage it with etcdctl",
         );
-        return Err(failure(&format!("{what} can't be imported"), &refusal.into()).into());
+        return Err(error_diagnostic(&format!("{what} can't be imported"), &refusal.into()).into());
     }
-    let found = find(connections, &given).await?;
+    let found = read_cluster(connections, &given).await?;
     let mut state = object!(AUTH {
-        cluster: known_to(&AUTH.cluster().attribute(), &found.cluster),
-        id: given.cluster.as_str()
+        cluster: restrict_to_schema(&AUTH.cluster().attribute(), &found.cluster_attributes),
+        id: given.cluster_name.as_str()
     });
     if let Some((name, field)) = name.zip(named) {
-        state.set(AUTH.id(), format!("{}/{name}", given.cluster));
+        state.set(AUTH.id(), format!("{}/{name}", given.cluster_name));
         state.set(field, name);
     }
     Ok((state, Diagnostics::new()))
 }
 
 /// Keeps the parts of a value that the attribute's schema has.
-fn known_to(attribute: &Attribute, value: &Value) -> Value {
+fn restrict_to_schema(attribute: &Attribute, value: &Value) -> Value {
     match (&attribute.kind, value) {
         (AttributeKind::SingleNested(nested), Value::Map(_)) => {
             let entries = nested
                 .iter()
-                .map(|one| (one.name.to_owned(), known_to(one, value.entry(one.name))));
+                .map(|one| (one.name.to_owned(), restrict_to_schema(one, value.entry(one.name))));
             Value::Map(entries.collect())
         }
         _ => value.clone(),

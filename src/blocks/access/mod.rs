@@ -1,9 +1,9 @@
 //! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and performing calls.
 
-pub mod by_hand;
-mod entering;
+pub mod claims;
+mod connecting;
 pub mod import;
-pub mod objects;
+pub mod manual_commands;
 mod planning;
 mod responses;
 pub mod updating;
@@ -26,14 +26,14 @@ use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 use crate::plugin::verbatim::UnsafeTextError;
-use objects::AccessEntity;
-pub use planning::{known, plan, plan_destroy};
-pub use responses::{deleted, failure, looked, unread};
+use claims::AccessEntity;
+pub use planning::{plan_destroy, plan_resource, state_from_plan};
+pub use responses::{data_source_error, delete_response, error_diagnostic, refresh_response};
 
 /// How long a refresh waits for an answer.
-pub const READ: Duration = Duration::from_secs(20);
+pub const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cluster that is only just being founded is waited for.
-pub const CHANGE: Duration = Duration::from_secs(60);
+pub const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no way in, or a call failed.
@@ -41,7 +41,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum AccessError {
     /// The configuration of the cluster can't be used.
     #[error("{0}")]
-    Cluster(String),
+    InvalidCluster(String),
     /// No member of a quorum answers.
     #[error("no member of a quorum answered ({0})")]
     NoQuorum(String),
@@ -49,16 +49,16 @@ pub enum AccessError {
     #[error(
         "the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart"
     )]
-    Expired,
+    RootCertificateExpired,
     /// These servers have another token, and no other one has a member.
     #[error("the servers belong to a different cluster of the same name")]
-    OtherCluster(Vec<String>),
+    ServersOfOtherCluster(Vec<String>),
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
     #[error(transparent)]
     Api(#[from] ApiError),
     #[error("stopped on request; apply again")]
-    Stopped,
+    Interrupted,
 }
 
 impl AccessError {
@@ -66,15 +66,15 @@ impl AccessError {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
             Self::NoQuorum(_) => Some(RefusalCode::AccessNoQuorum.into()),
-            Self::OtherCluster(_) => Some(RefusalCode::AccessOtherCluster.into()),
-            Self::Expired => Some(RefusalCode::AccessCertificateExpired.into()),
+            Self::ServersOfOtherCluster(_) => Some(RefusalCode::AccessOtherCluster.into()),
+            Self::RootCertificateExpired => Some(RefusalCode::AccessCertificateExpired.into()),
             _ => None,
         }
     }
 }
 
 /// Refuses a name that can't be given to Terraform.
-pub fn name_not_text(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -> AccessRefusal {
+pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -> AccessRefusal {
     AccessRefusal::UnrepresentableName {
         name: name.escape_ascii().to_string().chars().take(200).collect(),
         reason: flaw.to_string(),
@@ -83,13 +83,13 @@ pub fn name_not_text(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -
 }
 
 /// A cluster whose users and roles are looked at or changed.
-pub struct Cluster<'a> {
+pub struct TargetCluster<'a> {
     connections: &'a Connections,
     model: ClusterModel,
     topology: Topology,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> TargetCluster<'a> {
     /// That of a block.
     ///
     /// # Errors
@@ -98,7 +98,7 @@ impl<'a> Cluster<'a> {
         let mut diagnostics = Diagnostics::new();
         let cluster = block.get(AUTH.cluster());
         let topology = model::topology(cluster, &AUTH.cluster().to_path(), &mut diagnostics);
-        let unusable = |text: String| AccessError::Cluster(format!("the cluster can't be read: {text}"));
+        let unusable = |text: String| AccessError::InvalidCluster(format!("the cluster can't be read: {text}"));
         let model: ClusterModel = from_value(cluster).map_err(|error| unusable(error.to_string()))?;
         let said = || {
             diagnostics
@@ -119,7 +119,11 @@ impl<'a> Cluster<'a> {
     ///
     /// # Errors
     /// [`AccessRefusal::PasswordWithMixedVersions`].
-    pub async fn check_passwords(&self, api: &MemberApi, calls: &[AuthCall]) -> Result<(), AccessError> {
+    pub async fn refuse_password_if_mixed_versions(
+        &self,
+        api: &MemberApi,
+        calls: &[AuthCall],
+    ) -> Result<(), AccessError> {
         let has_password = |call: &AuthCall| {
             matches!(
                 call,
@@ -146,7 +150,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.
-    pub async fn without_root(&self) -> Vec<String> {
+    pub async fn servers_without_root_cert(&self) -> Vec<String> {
         let asked = self.model.servers.keys().map(|name| async move {
             let lent = borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
                 .await
@@ -162,7 +166,11 @@ impl<'a> Cluster<'a> {
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn perform(api: &MemberApi, calls: Vec<AuthCall>, password: Option<&Secret>) -> Result<(), AccessError> {
+pub async fn perform_calls(
+    api: &MemberApi,
+    calls: Vec<AuthCall>,
+    password: Option<&Secret>,
+) -> Result<(), AccessError> {
     for call in calls {
         api.perform_auth_call(&call, password, QUERY_TIMEOUT).await?;
     }
@@ -173,7 +181,7 @@ pub async fn perform(api: &MemberApi, calls: Vec<AuthCall>, password: Option<&Se
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn is_enabled(api: &MemberApi) -> Result<bool, AccessError> {
+pub async fn is_auth_enabled(api: &MemberApi) -> Result<bool, AccessError> {
     Ok(api.auth_enabled(QUERY_TIMEOUT).await?)
 }
 
@@ -181,19 +189,19 @@ pub async fn is_enabled(api: &MemberApi) -> Result<bool, AccessError> {
 ///
 /// # Errors
 /// [`AccessError`].
-pub async fn belongs_to_another(
+pub async fn is_owned_by_newer_object(
     connections: &Connections,
     thing: &AccessEntity,
     api: &MemberApi,
     private: &[u8],
 ) -> Result<bool, AccessError> {
-    thing.done();
+    thing.record_applied();
     let other = !PrivateState::decode(private).has_flag(PrivateFlag::PlannedCreate)
-        && thing.is_superseded(connections, api, private).await?;
+        && thing.has_newer_owner(connections, api, private).await?;
     if other {
         tracing::info!(
             "{} belongs to a newer Terraform resource: it stays as it is",
-            thing.key()
+            thing.claim_key()
         );
     }
     Ok(other)
@@ -209,7 +217,7 @@ mod tests {
     use super::*;
     use crate::plugin::block::{PlanRequest, ReadRequest};
 
-    fn unreachable_role() -> Value {
+    fn role_in_unreachable_cluster() -> Value {
         let server = Value::object([
             ("name", "a1".into()),
             ("network", "a".into()),
@@ -224,27 +232,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_refresh_waits_for_all() {
+    async fn only_one_refresh_waits_for_an_unreachable_cluster() {
         let connections = Connections::default();
         let ssh = from_value(&Value::object([])).unwrap();
         connections.configure(ssh, Some(BTreeMap::new()), true, CancellationToken::new());
-        let cluster = Cluster::from_block(&connections, &unreachable_role()).unwrap();
+        let cluster = TargetCluster::from_block(&connections, &role_in_unreachable_cluster()).unwrap();
         assert!(matches!(
-            cluster.enter_to_refresh().await,
+            cluster.connect_for_refresh().await,
             Err(AccessError::NoQuorum(_))
         ));
-        let next = cluster.enter_to_refresh().now_or_never();
+        let next = cluster.connect_for_refresh().now_or_never();
         assert!(matches!(next, Some(Err(AccessError::NoQuorum(_)))), "{next:?}");
         connections.begin_run();
         assert!(
-            cluster.enter_to_refresh().now_or_never().is_none(),
+            cluster.connect_for_refresh().now_or_never().is_none(),
             "another run asks again"
         );
     }
 
     #[tokio::test]
     async fn a_refresh_that_reaches_no_server_is_refused() {
-        let state = unreachable_role();
+        let state = role_in_unreachable_cluster();
         for allowed in [false, true] {
             let connections = Connections::default();
             let ssh = from_value(&Value::object([])).unwrap();
@@ -254,14 +262,14 @@ mod tests {
                 private: Vec::new(),
             };
             let found = Err(AccessError::NoQuorum("no answer".to_owned()));
-            let response = looked(&connections, "The role writer", request, found).await;
+            let response = refresh_response(&connections, "The role writer", request, found).await;
             assert_eq!(response.diagnostics.has_errors(), !allowed);
             assert_eq!(response.state, state, "it is kept");
         }
     }
 
     #[test]
-    fn users_and_roles_stay_with_a_cluster_that_comes_back() {
+    fn users_and_roles_are_kept_when_their_cluster_is_recovered() {
         let block = |name: &str, token: Value| {
             let cluster = Value::object([("name", name.into()), ("token", token)]);
             Value::object([("cluster", cluster), ("name", "writer".into())])
@@ -273,7 +281,7 @@ mod tests {
                 planned,
                 private: Vec::new(),
             };
-            !plan(&Connections::default(), "user", request)
+            !plan_resource(&Connections::default(), "user", request)
                 .requires_replace
                 .is_empty()
         };

@@ -1,8 +1,8 @@
 //! The plans of keys, users, roles and access control.
 
-use super::objects::{AccessEntity, note_object};
-use super::responses::lasting;
-use super::warnings::Warning;
+use super::claims::{AccessEntity, record_object_event};
+use super::responses::persistent_private_state;
+use super::warnings::AccessWarning;
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
@@ -19,7 +19,7 @@ use crate::plugin::text;
 use crate::plugin::value::Value;
 
 /// The state of one that is created or changed, everything known.
-pub fn known(planned: &Value) -> Value {
+pub fn state_from_plan(planned: &Value) -> Value {
     let mut state = planned.unknown_as_null();
     let id = resource_id(&state);
     state.set(AUTH.id(), id);
@@ -36,16 +36,16 @@ fn resource_id(block: &Value) -> Value {
 
 /// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name keeps its users and roles. So
 /// they are observed there, and not deleted from the dead cluster.
-pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
+pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let (prior, mut planned) = (request.prior, request.planned);
     let (before, now) = (
         AccessEntity::from_block(kind, &prior),
         AccessEntity::from_block(kind, &planned),
     );
     let mut private = PrivateState::decode(&request.private);
-    let goes = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.key() != now.key();
+    let goes = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.claim_key() != now.claim_key();
     let stays = !prior.is_null() && !goes;
-    let belongs_to_another = stays && before.stays(connections, &request.private);
+    let belongs_to_another = stays && before.record_kept_and_check_other_owner(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
     } else {
@@ -53,19 +53,19 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     };
     planned.set(AUTH.id(), id);
     let mut diagnostics = Diagnostics::new();
-    note_object(
+    record_object_event(
         private.object_id.as_ref(),
         if stays { PlanEvent::Comes } else { PlanEvent::Goes },
     );
     if stays || (prior.is_null() && !private.has_flag(PrivateFlag::BlockStaysInConfig)) {
-        diagnostics.extend(declare(connections, (kind, &now), &planned));
+        diagnostics.extend(detect_duplicate_block(connections, (kind, &now), &planned));
     }
     if stays && name_or_key(&planned).is_unknown() {
         let entity = before.to_string();
-        diagnostics.push(Warning::NameUnknown { entity }.into());
+        diagnostics.push(AccessWarning::ReplacedForUnknownName { entity }.into());
     }
     if stays {
-        diagnostics.append(before.refuse_twice(connections, &request.private, false));
+        diagnostics.append(before.refuse_if_at_two_addresses(connections, &request.private, false));
         // With its private state the object has lost its identity, so its update takes the thing again.
         let is_others = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherObject);
         private = private
@@ -73,7 +73,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
             .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherObject);
     } else if goes {
         // A replacement, whose delete gets this, is no deposed object.
-        diagnostics.append(refuse_moved(
+        diagnostics.append(refuse_moved_block(
             connections,
             (kind, &before),
             true,
@@ -85,14 +85,14 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
             private = PrivateState::for_planned_create(&request.private);
         } else {
             private = now.private_state_for_create(&request.private);
-            diagnostics.append(refuse_moved(
+            diagnostics.append(refuse_moved_block(
                 connections,
                 (kind, &now),
                 false,
                 private.object_id.as_ref(),
             ));
         }
-        private = cluster_destroy_notes::remember(connections, planned.get(AUTH.cluster()), private);
+        private = cluster_destroy_notes::private_state_for_delete(connections, planned.get(AUTH.cluster()), private);
     }
     let other = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
     PlanResponse {
@@ -104,23 +104,27 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
 }
 
 /// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
-fn declare(connections: &Connections, (kind, entity): (&str, &AccessEntity), planned: &Value) -> Option<Diagnostic> {
+fn detect_duplicate_block(
+    connections: &Connections,
+    (kind, entity): (&str, &AccessEntity),
+    planned: &Value,
+) -> Option<Diagnostic> {
     if name_or_key(planned).is_unknown() || !terraform_command::plans_each_block_once() {
         return None;
     }
     if connections
         .session(&cluster_identifier(planned)?)
         .plans
-        .declare_entity(entity.key())
+        .declare_entity(entity.claim_key())
     {
         return None;
     }
     let Some(key) = planned.known(KEY.key()) else {
         let entity = entity.to_string();
-        return Some(Warning::DeclaredTwice { kind, entity }.into());
+        return Some(AccessWarning::DeclaredTwice { kind, entity }.into());
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
-    Some(super::responses::failure("Two blocks manage one key", &refusal).at(KEY.key()))
+    Some(super::responses::error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
 }
 
 /// What sets the block's cluster apart. A new one has no token yet, and two clusters may have one name.
@@ -142,13 +146,13 @@ fn cluster_identifier(block: &Value) -> Option<String> {
 
 /// Refuses a plan that deletes one and creates the same again, since its block has another address. A delete in the middle would shut clients out,
 /// or let everyone in.
-fn refuse_moved(
+fn refuse_moved_block(
     connections: &Connections,
     (resource_type, description): (&str, &AccessEntity),
     goes: bool,
     own: Option<&TerraformObjectId>,
 ) -> Diagnostics {
-    if !description.note_and_find_move(connections, goes, own) {
+    if !description.record_plan_and_detect_move(connections, goes, own) {
         return Diagnostics::new();
     }
     let description = description.to_string();
@@ -173,11 +177,11 @@ pub async fn plan_destroy(
     {
         connections.session(token).plans.wait_for_cluster_plan().await;
     }
-    let own = lasting(PrivateState::decode(private));
-    let own = cluster_destroy_notes::remember(connections, prior.get(AUTH.cluster()), own);
-    note_object(own.object_id.as_ref(), PlanEvent::Goes);
+    let own = persistent_private_state(PrivateState::decode(private));
+    let own = cluster_destroy_notes::private_state_for_delete(connections, prior.get(AUTH.cluster()), own);
+    record_object_event(own.object_id.as_ref(), PlanEvent::Goes);
     let thing = AccessEntity::from_block(kind, prior);
-    let mut refused = refuse_moved(connections, (kind, &thing), true, own.object_id.as_ref());
-    refused.append(thing.refuse_twice(connections, private, true));
+    let mut refused = refuse_moved_block(connections, (kind, &thing), true, own.object_id.as_ref());
+    refused.append(thing.refuse_if_at_two_addresses(connections, private, true));
     (own.encode(), refused)
 }

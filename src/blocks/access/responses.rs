@@ -1,7 +1,7 @@
 //! What Terraform is told about a refresh, a change or a delete of a user, a role, a key or access control.
 
-use super::warnings::Warning;
-use super::{AccessError, QUERY_TIMEOUT, by_hand};
+use super::warnings::AccessWarning;
+use super::{AccessError, QUERY_TIMEOUT, manual_commands};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -17,9 +17,9 @@ use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 /// The answer to a refresh. It is an error if no server of the cluster is reached.
-pub async fn looked(
+pub async fn refresh_response(
     connections: &Connections,
-    what: &str,
+    resource_description: &str,
     request: ReadRequest,
     found: Result<Option<(Value, Vec<u8>)>, AccessError>,
 ) -> ReadResponse {
@@ -31,13 +31,13 @@ pub async fn looked(
             (state, Diagnostics::new())
         }
         // The members' refreshes have the same to say.
-        Err(AccessError::Expired) if !is_first_to_report(connections, &before, "expired") => {
+        Err(AccessError::RootCertificateExpired) if !is_first_to_report(connections, &before, "expired") => {
             (before, Diagnostics::new())
         }
         Err(AccessError::NoQuorum(why)) => {
-            let said = refuse_blind(connections, &before).await.or_else(|| {
+            let said = refuse_if_no_server_reachable(connections, &before).await.or_else(|| {
                 let cluster = before.known(AUTH.cluster().name()).unwrap_or_default();
-                let warning = Warning::NotRefreshed { cluster, why };
+                let warning = AccessWarning::NotRefreshedWithoutQuorum { cluster, why };
                 is_first_to_report(connections, &before, "access without a quorum").then(|| warning.into())
             });
             (
@@ -48,8 +48,11 @@ pub async fn looked(
             )
         }
         Err(error) => {
-            let why = sentence(&error);
-            let said = Diagnostic::from(Warning::NotObserved { what, why });
+            let why = error_as_sentence(&error);
+            let said = Diagnostic::from(AccessWarning::RefreshFailed {
+                resource_description,
+                why,
+            });
             (before, said.at(AUTH.cluster()).into())
         }
     };
@@ -66,13 +69,13 @@ fn is_first_to_report(connections: &Connections, block: &Value, message: &str) -
 }
 
 /// An error, if no server of this block's cluster is reached.
-async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
+async fn refuse_if_no_server_reachable(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
     unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
 }
 
 /// Builds the response to a change. `state` is the current state.
-pub(super) fn changed(
+pub(super) fn apply_response(
     (what, creates): (&str, bool),
     state: Value,
     private: Vec<u8>,
@@ -81,12 +84,12 @@ pub(super) fn changed(
     let failed = outcome.err().map(|(path, error)| {
         let of_cluster = matches!(
             error,
-            AccessError::NoQuorum(_) | AccessError::Expired | AccessError::Cluster(_)
+            AccessError::NoQuorum(_) | AccessError::RootCertificateExpired | AccessError::InvalidCluster(_)
         );
-        let mut said = failure(&format!("{what} could not be created or changed"), &error);
+        let mut said = error_diagnostic(&format!("{what} could not be created or changed"), &error);
         if matches!(error, AccessError::NoQuorum(_)) {
-            said.detail += REPAIR;
-            said.detail += if creates { ORDER } else { "" };
+            said.detail += RESTORE_QUORUM_ADVICE;
+            said.detail += if creates { DEPENDS_ON_ADVICE } else { "" };
         }
         said.at(if of_cluster { AUTH.cluster().to_path() } else { path })
     });
@@ -97,11 +100,12 @@ pub(super) fn changed(
     }
 }
 
-const REPAIR: &str = " etcd itself stores keys, users and roles, so the cluster needs a quorum. Bring the members back, and run the command again.";
-const ORDER: &str = " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
+const RESTORE_QUORUM_ADVICE: &str = " etcd itself stores keys, users and roles, so the cluster needs a quorum. Bring the members back, and run the command again.";
+const DEPENDS_ON_ADVICE: &str =
+    " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
 
 /// Builds the response to a delete. One that did not happen fails, unless the cluster goes too.
-pub async fn deleted(
+pub async fn delete_response(
     connections: &Connections,
     thing: (&str, &str),
     request: ApplyRequest,
@@ -116,15 +120,15 @@ pub async fn deleted(
         let fate = (cluster_destroy_notes::planned_outcome(cluster, &private), allowed);
         said.push(
             unreached
-                .unwrap_or_else(|| not_deleted(thing, &request.prior, fate, &error))
+                .unwrap_or_else(|| failed_delete_diagnostic(thing, &request.prior, fate, &error))
                 .at(AUTH.cluster()),
         );
     }
-    ApplyResponse::deleted(request.prior, lasting(private).encode(), said)
+    ApplyResponse::deleted(request.prior, persistent_private_state(private).encode(), said)
 }
 
 /// The part of a private state that outlasts a failed delete.
-pub(super) fn lasting(private: PrivateState) -> PrivateState {
+pub(super) fn persistent_private_state(private: PrivateState) -> PrivateState {
     let notes = [PrivateFlag::StoresExactValue, PrivateFlag::ValueIsBase64]
         .into_iter()
         .filter(|note| private.has_flag(*note));
@@ -134,31 +138,35 @@ pub(super) fn lasting(private: PrivateState) -> PrivateState {
     )
 }
 
-fn not_deleted(
+fn failed_delete_diagnostic(
     (kind, resource_description): (&str, &str),
     prior: &Value,
     (plan, allows_unreachable): (ClusterPlan, bool),
     error: &AccessError,
 ) -> Diagnostic {
-    let (cluster, why) = (prior.known(AUTH.cluster().name()).unwrap_or_default(), sentence(error));
-    let command = by_hand::remove(cluster, kind, name_or_key(prior).as_str().unwrap_or_default());
-    let mut failed = failure(&format!("{resource_description} could not be removed"), error);
+    let (cluster, why) = (
+        prior.known(AUTH.cluster().name()).unwrap_or_default(),
+        error_as_sentence(error),
+    );
+    let removal_command =
+        manual_commands::removal_command(cluster, kind, name_or_key(prior).as_str().unwrap_or_default());
+    let mut failed = error_diagnostic(&format!("{resource_description} could not be removed"), error);
     let repair = match (error, plan) {
-        (AccessError::OtherCluster(servers), ClusterPlan::MayBeDestroyed) => {
+        (AccessError::ServersOfOtherCluster(servers), ClusterPlan::MayBeDestroyed) => {
             return warnings::SharedWarning::NotDeletedFromOtherCluster {
                 resource_description,
                 servers,
             }
             .into();
         }
-        (AccessError::OtherCluster(_), _) => {
+        (AccessError::ServersOfOtherCluster(_), _) => {
             "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
              remove the block, and apply again."
         }
         _ if !is_outage(error) => return failed,
         (_, ClusterPlan::MayBeDestroyed) => {
-            return Warning::Left {
-                what: resource_description,
+            return AccessWarning::LeftInDestroyedCluster {
+                resource_description,
                 why,
             }
             .into();
@@ -167,10 +175,10 @@ fn not_deleted(
     };
     let if_destroyed = match plan {
         ClusterPlan::Unknown if allows_unreachable => {
-            return Warning::MayRemain {
-                what: resource_description,
+            return AccessWarning::MayRemainInEtcd {
+                resource_description,
                 why,
-                command,
+                removal_command,
             }
             .into();
         }
@@ -181,7 +189,7 @@ fn not_deleted(
     };
     failed.detail += &format!(
         " The resource stays in the state. {repair}{if_destroyed}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \
-         It then remains in etcd until you run this on a server of the cluster:\n\n  {command}"
+         It then remains in etcd until you run this on a server of the cluster:\n\n  {removal_command}"
     );
     failed
 }
@@ -191,26 +199,26 @@ fn is_outage(error: &AccessError) -> bool {
     matches!(
         error,
         AccessError::NoQuorum(_)
-            | AccessError::Expired
+            | AccessError::RootCertificateExpired
             | AccessError::Api(ApiError::NoLeader { .. } | ApiError::Timeout { .. } | ApiError::Unreachable { .. })
     )
 }
 
 /// Builds the error of a data source.
-pub fn unread(what: &str, error: &AccessError) -> Diagnostic {
-    let mut said = failure(&format!("{what} can't be read"), error);
+pub fn data_source_error(what: &str, error: &AccessError) -> Diagnostic {
+    let mut said = error_diagnostic(&format!("{what} can't be read"), error);
     if matches!(error, AccessError::NoQuorum(_)) {
-        said.detail = said.detail + REPAIR + ORDER;
+        said.detail = said.detail + RESTORE_QUORUM_ADVICE + DEPENDS_ON_ADVICE;
     }
     said
 }
 
 /// An error with the code and the text of its cause.
-pub fn failure(summary: &str, error: &AccessError) -> Diagnostic {
-    Diagnostic::error(summary, sentence(error)).with_default_code(error.code())
+pub fn error_diagnostic(summary: &str, error: &AccessError) -> Diagnostic {
+    Diagnostic::error(summary, error_as_sentence(error)).with_default_code(error.code())
 }
 
-fn sentence(error: &AccessError) -> String {
+fn error_as_sentence(error: &AccessError) -> String {
     let text = error.to_string();
     if matches!(error, AccessError::Api(_)) {
         // It begins with the member's name.

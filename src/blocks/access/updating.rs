@@ -2,9 +2,9 @@
 
 use tokio::time::Instant;
 
-use super::objects::{AccessEntity, Claim};
-use super::responses::changed;
-use super::{AccessError, CHANGE, Cluster, known};
+use super::claims::{AccessEntity, EntityClaim};
+use super::responses::apply_response;
+use super::{APPLY_TIMEOUT, AccessError, TargetCluster, state_from_plan};
 use crate::config::model::cluster_reference::is_cluster_reference_attribute;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, KEY};
@@ -16,19 +16,19 @@ use crate::plugin::value::Value;
 
 /// The strongest reason for a create or an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum ApplyReason {
     Create,
     /// An argument of the block itself changes.
-    Arguments,
+    ArgumentsChanged,
     /// The cluster was replaced, restored or recovered.
-    OtherData,
+    ClusterDataReplaced,
     /// The thing belongs to another object, or its record came with a snapshot.
-    Claim,
+    OwnershipLost,
     /// Only what the block remembers of its cluster changes.
-    Cluster,
+    OnlyClusterAttributeChanged,
 }
 
-impl Cause {
+impl ApplyReason {
     /// In a plan, an unknown value counts as a change.
     pub fn from_plan(prior: &Value, planned: &Value, private: &[u8]) -> Self {
         let others = [AUTH.cluster().as_str(), AUTH.id().as_str(), KEY.revision().as_str()];
@@ -37,20 +37,20 @@ impl Cause {
             attributes.filter(|(name, _)| !others.contains(&name.as_str()) && !is_cluster_reference_attribute(name));
         if prior.is_null() {
             Self::Create
-        } else if arguments.any(|(name, value)| !is_same(prior.entry(name), value)) {
-            Self::Arguments
-        } else if has_other_data(prior, planned) {
-            Self::OtherData
+        } else if arguments.any(|(name, value)| !are_equal_as_sets(prior.entry(name), value)) {
+            Self::ArgumentsChanged
+        } else if cluster_data_was_replaced(prior, planned) {
+            Self::ClusterDataReplaced
         } else if PrivateState::decode(private).has_flag(PrivateFlag::OwnedByOtherObject) {
-            Self::Claim
+            Self::OwnershipLost
         } else {
-            Self::Cluster
+            Self::OnlyClusterAttributeChanged
         }
     }
 }
 
 /// The collections of these blocks are sets.
-fn is_same(one: &Value, other: &Value) -> bool {
+fn are_equal_as_sets(one: &Value, other: &Value) -> bool {
     let within = |part: &[Value], whole: &[Value]| part.iter().all(|item| whole.contains(item));
     match (one, other) {
         (Value::List(one), Value::List(other)) => within(one, other) && within(other, one),
@@ -59,7 +59,7 @@ fn is_same(one: &Value, other: &Value) -> bool {
 }
 
 /// Whether the cluster was replaced, restored or recovered. A configuration may give the next cluster the same token.
-pub fn has_other_data(prior: &Value, planned: &Value) -> bool {
+pub fn cluster_data_was_replaced(prior: &Value, planned: &Value) -> bool {
     let cluster = AUTH.cluster();
     let origin = |block: &Value| {
         let both = [cluster.founded_empty_at(), cluster.restored().sha256()];
@@ -75,33 +75,35 @@ pub fn has_other_data(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Creates or updates a thing by `work`, unless etcd has nothing to learn. `what` names it in errors, which are about the attribute at `path`.
-pub async fn apply<'a>(
+pub async fn create_or_update<'a>(
     connections: &'a Connections,
     (kind, what, path): (&str, &str, Path),
     request: &ApplyRequest,
-    work: impl AsyncFnOnce(&Cluster<'a>, &MemberApi, &mut Claim<'a>) -> Result<(), AccessError>,
+    work: impl AsyncFnOnce(&TargetCluster<'a>, &MemberApi, &mut EntityClaim<'a>) -> Result<(), AccessError>,
 ) -> ApplyResponse {
-    let state = known(&request.planned);
-    let cause = Cause::from_plan(&request.prior, &state, &request.private);
-    if cause == Cause::Cluster {
+    let state = state_from_plan(&request.planned);
+    let cause = ApplyReason::from_plan(&request.prior, &state, &request.private);
+    if cause == ApplyReason::OnlyClusterAttributeChanged {
         let private = PrivateState::for_object(PrivateState::decode(&request.private).object_id);
-        return changed((what, cause == Cause::Create), state, private.encode(), Ok(()));
+        return apply_response((what, cause == ApplyReason::Create), state, private.encode(), Ok(()));
     }
-    let claim = match Claim::new(
+    let claim = match EntityClaim::new(
         connections,
         AccessEntity::from_block(kind, &state),
-        cause == Cause::Create,
+        cause == ApplyReason::Create,
         &request.private,
     ) {
         Ok(claim) => claim,
         Err(error) => return ApplyResponse::refused(request.prior.clone(), request.private.clone(), error.into()),
     };
-    let cluster = Cluster::from_block(connections, &state);
-    let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
+    let cluster = TargetCluster::from_block(connections, &state);
+    let (private, outcome) = claim
+        .run_in_cluster(cluster, Instant::now() + APPLY_TIMEOUT, work)
+        .await;
     // After a failure the next apply completes a partial change.
     let state = if outcome.is_ok() { state } else { request.prior.clone() };
-    changed(
-        (what, cause == Cause::Create),
+    apply_response(
+        (what, cause == ApplyReason::Create),
         state,
         private,
         outcome.map_err(|error| (path, error)),
@@ -112,7 +114,7 @@ pub async fn apply<'a>(
 mod tests {
     use super::*;
 
-    fn user(roles: &[&str], token: &str, founded: Option<&str>, snapshot: Option<&str>) -> Value {
+    fn user_block(roles: &[&str], token: &str, founded: Option<&str>, snapshot: Option<&str>) -> Value {
         let cluster = Value::object([
             ("token", token.into()),
             ("founded_empty_at", founded.into()),
@@ -123,25 +125,40 @@ mod tests {
     }
 
     #[test]
-    fn each_change_has_its_cause() {
-        let prior = user(&["a", "b"], "t", Some("monday"), None);
-        let cause = |planned: &Value| Cause::from_plan(&prior, planned, &[]);
-        let mut grown = user(&["b", "a"], "t", Some("monday"), None);
+    fn each_kind_of_change_gets_its_apply_reason() {
+        let prior = user_block(&["a", "b"], "t", Some("monday"), None);
+        let cause = |planned: &Value| ApplyReason::from_plan(&prior, planned, &[]);
+        let mut grown = user_block(&["b", "a"], "t", Some("monday"), None);
         grown.set("cluster_revision", "main, 4 servers");
-        assert_eq!(cause(&grown), Cause::Cluster);
-        assert_eq!(cause(&user(&["a"], "u", None, None)), Cause::Arguments);
-        assert_eq!(cause(&user(&["a", "b"], "u", Some("monday"), None)), Cause::OtherData);
-        assert_eq!(cause(&user(&["a", "b"], "t", None, Some("0a"))), Cause::OtherData);
+        assert_eq!(cause(&grown), ApplyReason::OnlyClusterAttributeChanged);
+        assert_eq!(
+            cause(&user_block(&["a"], "u", None, None)),
+            ApplyReason::ArgumentsChanged
+        );
+        assert_eq!(
+            cause(&user_block(&["a", "b"], "u", Some("monday"), None)),
+            ApplyReason::ClusterDataReplaced
+        );
+        assert_eq!(
+            cause(&user_block(&["a", "b"], "t", None, Some("0a"))),
+            ApplyReason::ClusterDataReplaced
+        );
         let taken = PrivateState::default()
             .with_flag(PrivateFlag::OwnedByOtherObject)
             .encode();
-        assert_eq!(Cause::from_plan(&prior, &grown, &taken), Cause::Claim);
-        assert_eq!(Cause::from_plan(&Value::Null, &grown, &[]), Cause::Create);
+        assert_eq!(
+            ApplyReason::from_plan(&prior, &grown, &taken),
+            ApplyReason::OwnershipLost
+        );
+        assert_eq!(ApplyReason::from_plan(&Value::Null, &grown, &[]), ApplyReason::Create);
     }
 
     #[test]
-    fn a_state_that_lacks_the_snapshot_has_the_same_data() {
-        let (prior, planned) = (user(&[], "t", None, None), user(&[], "t", None, Some("0a")));
-        assert_eq!(Cause::from_plan(&prior, &planned, &[]), Cause::Cluster);
+    fn a_state_without_the_snapshot_checksum_is_not_a_replaced_cluster() {
+        let (prior, planned) = (user_block(&[], "t", None, None), user_block(&[], "t", None, Some("0a")));
+        assert_eq!(
+            ApplyReason::from_plan(&prior, &planned, &[]),
+            ApplyReason::OnlyClusterAttributeChanged
+        );
     }
 }

@@ -8,8 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
 
-use crate::blocks::access::warnings::Warning;
-use crate::blocks::access::{AccessError, Cluster, READ, name_not_text, unread};
+use crate::blocks::access::warnings::AccessWarning;
+use crate::blocks::access::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, data_source_error, unrepresentable_name_refusal,
+};
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
@@ -50,10 +52,11 @@ impl Keys {
     }
 
     async fn list(&self, config: &Value, range: &KeyRange) -> Result<(Value, Diagnostics), AccessError> {
-        let api = Cluster::from_block(&self.connections, config)?
-            .enter(Instant::now() + READ)
+        let api = TargetCluster::from_block(&self.connections, config)?
+            .connect_with_retries(Instant::now() + REFRESH_TIMEOUT)
             .await?;
-        let KeyListing::Complete { keys, revision } = api.list_keys(range.key(), range.end(), READ).await? else {
+        let KeyListing::Complete { keys, revision } = api.list_keys(range.key(), range.end(), REFRESH_TIMEOUT).await?
+        else {
             let asked = config
                 .known(KEYS.key())
                 .or(config.known(KEYS.prefix()))
@@ -70,7 +73,7 @@ impl Keys {
         let count = withheld.len();
         let warning = withheld
             .first()
-            .map(|first| Warning::ValuesWithheld { count, first }.into());
+            .map(|first_key| AccessWarning::ValuesOnlyInBase64 { count, first_key }.into());
         let mut state = config.clone();
         state.set(KEYS.values(), values);
         state.set(KEYS.values_base64(), encoded);
@@ -84,7 +87,8 @@ fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> 
     let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
     match asked.filter(|asked| asked.as_bytes() == key) {
         Some(asked) => Ok(asked),
-        None => as_safe_text(key).map_err(|flaw| name_not_text(key, flaw, "Choose a prefix that leaves this key out")),
+        None => as_safe_text(key)
+            .map_err(|flaw| unrepresentable_name_refusal(key, flaw, "Choose a prefix that leaves this key out")),
     }
 }
 
@@ -120,7 +124,7 @@ impl DataSource for Keys {
             Ok(range) => self
                 .list(&config, &range)
                 .await
-                .map_err(|error| unread("The keys", &error)),
+                .map_err(|error| data_source_error("The keys", &error)),
             Err(error) => Err(error),
         };
         let (state, diagnostics) = read.unwrap_or_else(|error| (config, error.into()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::k3s::server::install::kubeconfig;
+use crate::backend::k3s::server::install::read_kubeconfig;
 use crate::config::model::k3s::{API_PORT, K3sClusterModel};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -61,7 +61,9 @@ impl K3sKubeconfig {
         let host = self.connections.connect(server, WITHIN, false).await.map_err(|error| {
             failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
         })?;
-        let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
+        let text = read_kubeconfig(&host)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         let Some(text) = text else {
             let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
                 wait for it: server = etcd_k3s_server.<name>.id.";

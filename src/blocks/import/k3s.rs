@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::backend::k3s::server::model::AGENT_TOKEN;
-use crate::backend::k3s::{PROBES, unit};
-use crate::blocks::import::given::Given;
-use crate::blocks::import::{hindered, query_all_servers, refused, with_keys};
+use crate::backend::k3s::server::model::AGENT_TOKEN_FILE_PREFIX;
+use crate::backend::k3s::{REPORT_K3S_FUNCTIONS, unit};
+use crate::blocks::import::import_id::ImportTarget;
+use crate::blocks::import::{import_error, import_error_with_code, query_all_servers, with_pinned_host_keys};
 use crate::config::model::k3s::DEFAULT_ADDRESS_POOL;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
@@ -22,45 +22,45 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const K3S: Fragment = Fragment::commands(include_str!("k3s.sh"), &[PROBES]);
+const READ_BACK_SCRIPT: Fragment = Fragment::commands(include_str!("k3s.sh"), &[REPORT_K3S_FUNCTIONS]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedK3sCluster {
     /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
-    pub cluster: Value,
+    pub cluster_attributes: Value,
     pub servers: BTreeMap<String, ImportedK3sServer>,
 }
 
 /// A k3s server as read from its machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedK3sServer {
-    keys: PresentedHostKeys,
-    id: Option<String>,
-    address: Option<Ipv4Addr>,
-    service: Option<String>,
+    host_keys: PresentedHostKeys,
+    cluster_id: Option<String>,
+    extra_member_address: Option<Ipv4Addr>,
+    dependent_service: Option<String>,
     token: Option<Secret>,
     agent_token: Option<Secret>,
     private_flannel: bool,
     /// Its options, as this provider wrote them.
-    pub options: Option<String>,
+    pub options_yaml: Option<String>,
     /// The program that it starts.
-    pub binary: Option<String>,
+    pub binary_path: Option<String>,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<TerraformObjectId>,
+    pub owning_object: Option<TerraformObjectId>,
     /// The token for agents.
     pub join_token: Option<Secret>,
 }
 
 impl ImportedK3sServer {
-    fn option(&self, name: &str) -> Option<String> {
-        let options = yaml::parse_options(self.options.as_ref()?).ok()?;
+    fn k3s_option(&self, name: &str) -> Option<String> {
+        let options = yaml::parse_options(self.options_yaml.as_ref()?).ok()?;
         options.get(name)?.as_str().map(str::to_owned)
     }
 
     /// The address of its member: etcd has stored it, and k3s has it as an option.
-    fn member(&self) -> Option<Ipv4Addr> {
-        let option = self.option("node-ip").and_then(|address| address.parse().ok());
-        option.or(self.address)
+    fn member_address(&self) -> Option<Ipv4Addr> {
+        let option = self.k3s_option("node-ip").and_then(|address| address.parse().ok());
+        option.or(self.extra_member_address)
     }
 }
 
@@ -68,44 +68,57 @@ impl ImportedK3sServer {
 ///
 /// # Errors
 /// If it can't be imported.
-pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<ImportedK3sCluster, Diagnostics> {
-    let name = &given.cluster;
+pub(crate) async fn read_cluster(
+    connections: &Connections,
+    given: &ImportTarget,
+) -> Result<ImportedK3sCluster, Diagnostics> {
+    let name = &given.cluster_name;
     if given.adopted_from.is_some() {
         let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. This step changed nothing on any \
             server. Leave adopted_from out if this provider installed k3s: the import then only reads the servers. If a different tool installed k3s, \
             remove the import and its resources from the configuration, and keep managing k3s with that tool.";
-        return Err(refused(name, problem));
+        return Err(import_error(name, problem));
     }
     let servers = query_all_servers(connections, name, &given.servers, |host| async move {
         let script = Script::new("reading back what the server knows of the k3s cluster")
             .set("cluster", name)
-            .include(K3S);
+            .include(READ_BACK_SCRIPT);
         let output = host.run_checked(&script).await?;
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let secret = |key: &str| output.multiline_value(key).map(|text| Secret::new(text.trim()));
         Ok(ImportedK3sServer {
-            keys: PresentedHostKeys::with_machine_revision(&host).await?,
-            id: value("id"),
-            address: value("address").and_then(|address| address.parse().ok()),
-            service: value("service"),
+            host_keys: PresentedHostKeys::with_machine_revision(&host).await?,
+            cluster_id: value("id"),
+            extra_member_address: value("address").and_then(|address| address.parse().ok()),
+            dependent_service: value("service"),
             token: secret("token"),
             agent_token: secret("agent-token"),
             private_flannel: value("private-flannel").is_some(),
-            options: output.multiline_value("options").map(str::to_owned),
-            binary: value("binary"),
-            object: output.value("object").and_then(object_id_for_import),
+            options_yaml: output.multiline_value("options").map(str::to_owned),
+            binary_path: value("binary"),
+            owning_object: output.value("object").and_then(object_id_for_import),
             join_token: secret("join-token"),
         })
     })
     .await?;
-    let cluster = together(name, &given.servers, &servers)
-        .map_err(|problem| hindered(RefusalCode::ImportClusterUnusable, name, &problem))?;
-    Ok(ImportedK3sCluster { cluster, servers })
+    let cluster_attributes = merge_into_cluster(name, &given.servers, &servers)
+        .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
+    Ok(ImportedK3sCluster {
+        cluster_attributes,
+        servers,
+    })
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.
-fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sServer>) -> Result<Value, String> {
-    let ids: BTreeSet<&String> = servers.values().filter_map(|server| server.id.as_ref()).collect();
+fn merge_into_cluster(
+    name: &str,
+    given: &Value,
+    servers: &BTreeMap<String, ImportedK3sServer>,
+) -> Result<Value, String> {
+    let ids: BTreeSet<&String> = servers
+        .values()
+        .filter_map(|server| server.cluster_id.as_ref())
+        .collect();
     let names = || servers.keys().cloned().collect::<Vec<_>>().join(", ");
     let id = match ids.into_iter().collect::<Vec<_>>()[..] {
         [id] => id.clone(),
@@ -119,7 +132,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
         _ => {
             let list = servers
                 .iter()
-                .filter_map(|(server, found)| Some(format!("{server} has {}", found.id.as_ref()?)));
+                .filter_map(|(server, found)| Some(format!("{server} has {}", found.cluster_id.as_ref()?)));
             return Err(format!(
                 "The servers belong to different k3s clusters of this name: {}. List only the servers of one cluster in `servers` of the import.",
                 list.collect::<Vec<_>>().join(", ")
@@ -134,7 +147,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
             unit::manual_cleanup_command(name)
         ));
     };
-    let option = |name: &str| Value::from(servers.values().find_map(|server| server.option(name)));
+    let option = |name: &str| Value::from(servers.values().find_map(|server| server.k3s_option(name)));
     let endpoint = option("datastore-endpoint");
     let datastore = match &endpoint {
         Value::Null => Value::Null,
@@ -147,13 +160,16 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
     };
     let mut addresses = BTreeMap::new();
     for (server, found) in servers {
-        if let (Some(address), true) = (found.member(), datastore.is_null()) {
+        if let (Some(address), true) = (found.member_address(), datastore.is_null()) {
             addresses.insert(server.clone(), address);
         }
     }
-    let service = servers.values().find_map(|server| server.service.clone());
+    let service = servers.values().find_map(|server| server.dependent_service.clone());
     let agent_token = |server: &ImportedK3sServer| {
-        let id = server.option("agent-token-file")?.strip_prefix(AGENT_TOKEN)?.to_owned();
+        let id = server
+            .k3s_option("agent-token-file")?
+            .strip_prefix(AGENT_TOKEN_FILE_PREFIX)?
+            .to_owned();
         Some((server.agent_token.as_ref()?.expose().to_owned(), id))
     };
     let (agent_token, agent_token_id) = servers.values().find_map(agent_token).unzip();
@@ -171,9 +187,9 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
         remote_agents: remote_agents.then_some(true),
         private_flannel: servers.values().any(|server| server.private_flannel).then_some(true),
         name,
-        servers: with_keys(given, servers.iter().map(|(server, found)| (server, &found.keys))),
+        servers: with_pinned_host_keys(given, servers.iter().map(|(server, found)| (server, &found.host_keys))),
         datastore,
-        pool: pool(given, &addresses),
+        pool: infer_address_pool(given, &addresses),
         token: token.expose(),
         id,
         service: service.unwrap_or_else(|| "k3s.service".to_owned()),
@@ -187,7 +203,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, ImportedK3sSer
 }
 
 /// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
-fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
+fn infer_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
     let default = VirtualAddressPool::parse(DEFAULT_ADDRESS_POOL).ok();
     let of_pool = addresses
@@ -206,16 +222,16 @@ fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
 mod tests {
     use super::*;
 
-    fn given() -> Value {
+    fn servers_sharing_an_address() -> Value {
         let server = |private: &str| Value::object([("private_address", private.into())]);
         Value::object([("a1", server("10.0.0.11")), ("b1", server("10.0.0.11"))])
     }
 
-    fn server(id: &str, address: &str) -> ImportedK3sServer {
+    fn imported_server(id: &str, address: &str) -> ImportedK3sServer {
         ImportedK3sServer {
-            id: Some(id.to_owned()),
+            cluster_id: Some(id.to_owned()),
             token: Some(Secret::new("secret")),
-            options: Some(format!("node-ip: \"{address}\"\n")),
+            options_yaml: Some(format!("node-ip: \"{address}\"\n")),
             ..ImportedK3sServer::default()
         }
     }
@@ -224,32 +240,32 @@ mod tests {
     fn members_keep_their_addresses() {
         let servers = |other: &str| {
             BTreeMap::from([
-                ("a1".to_owned(), server("x", "10.0.0.11")),
-                ("b1".to_owned(), server("x", other)),
+                ("a1".to_owned(), imported_server("x", "10.0.0.11")),
+                ("b1".to_owned(), imported_server("x", other)),
             ])
         };
-        let cluster = together("main", &given(), &servers("100.64.77.1")).unwrap();
+        let cluster = merge_into_cluster("main", &servers_sharing_an_address(), &servers("100.64.77.1")).unwrap();
         assert_eq!(cluster.at_path(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
         assert_eq!(cluster.get("pool").as_str(), Some(DEFAULT_ADDRESS_POOL));
-        let cluster = together("main", &given(), &servers("100.65.3.1")).unwrap();
+        let cluster = merge_into_cluster("main", &servers_sharing_an_address(), &servers("100.65.3.1")).unwrap();
         assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));
         assert!(cluster.get("datastore").is_null());
     }
 
     #[test]
-    fn servers_that_make_no_cluster_are_refused() {
+    fn servers_that_do_not_form_one_cluster_are_refused() {
         let none = BTreeMap::from([("a1".to_owned(), ImportedK3sServer::default())]);
         assert!(
-            together("main", &given(), &none)
+            merge_into_cluster("main", &servers_sharing_an_address(), &none)
                 .unwrap_err()
                 .contains("created no k3s cluster")
         );
         let two = BTreeMap::from([
-            ("a1".to_owned(), server("x", "10.0.0.11")),
-            ("b1".to_owned(), server("y", "100.64.77.1")),
+            ("a1".to_owned(), imported_server("x", "10.0.0.11")),
+            ("b1".to_owned(), imported_server("y", "100.64.77.1")),
         ]);
         assert!(
-            together("main", &given(), &two)
+            merge_into_cluster("main", &servers_sharing_an_address(), &two)
                 .unwrap_err()
                 .contains("a1 has x, b1 has y")
         );

@@ -4,7 +4,7 @@
 //! token, the domain, the options, the founding set, the authorities' certificates. Their private keys are not.
 
 mod foreign;
-pub(crate) mod given;
+pub(crate) mod import_id;
 pub(crate) mod k3s;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,34 +31,36 @@ use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 /// How long a server may take to answer.
-const READ: Duration = Duration::from_secs(20);
-const READ_BACK: Fragment = Fragment::commands(include_str!("read_back.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const READ_BACK_SCRIPT: Fragment =
+    Fragment::commands(include_str!("read_back.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedCluster {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
-    pub cluster: Value,
+    pub cluster_attributes: Value,
     pub members: BTreeMap<String, ImportedMember>,
     /// Whether the members advertise client URLs of a kind that the provider does not have.
-    pub advertises_otherwise: bool,
+    pub has_unsupported_client_urls: bool,
 }
 
 impl ImportedCluster {
     /// Reads `advertise_to_clients` from the members' client URLs.
-    fn new(mut cluster: Value, members: BTreeMap<String, ImportedMember>) -> Self {
+    fn new(mut cluster_attributes: Value, members: BTreeMap<String, ImportedMember>) -> Self {
         let urls = members
             .iter()
             .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
-        let topology = crate::config::model::cluster::topology(&cluster, &Path::root(), &mut Diagnostics::new());
+        let topology =
+            crate::config::model::cluster::topology(&cluster_attributes, &Path::root(), &mut Diagnostics::new());
         let found = topology.and_then(|topology| AdvertisedUrlKind::infer_from_urls(&topology, &urls.collect()));
         let kind = found.unwrap_or(AdvertisedUrlKind::PrivateAddresses);
         // A cluster of the provider's own has no value for the default.
-        let is_default = kind == AdvertisedUrlKind::Names && cluster.get(CLUSTER.adopted_from()).is_null();
-        cluster.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
+        let is_default = kind == AdvertisedUrlKind::Names && cluster_attributes.get(CLUSTER.adopted_from()).is_null();
+        cluster_attributes.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
         Self {
-            cluster,
+            cluster_attributes,
             members,
-            advertises_otherwise: found.is_none(),
+            has_unsupported_client_urls: found.is_none(),
         }
     }
 }
@@ -67,10 +69,10 @@ impl ImportedCluster {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedMember {
     /// Its host key and that of its bastion, as `etcd_server` pins them.
-    keys: PresentedHostKeys,
-    token: Option<String>,
+    host_keys: PresentedHostKeys,
+    cluster_token: Option<String>,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<TerraformObjectId>,
+    pub owning_object: Option<TerraformObjectId>,
     pub configuration: Option<String>,
     bootstrap_configuration: Option<String>,
     pub bootstrapped_empty_at: Option<String>,
@@ -82,7 +84,7 @@ pub(crate) struct ImportedMember {
     pub version: Option<String>,
     /// Where its data is to be, of a member that was made by other means; and the rest, which its configuration does not tell then.
     pub data_dir: Option<String>,
-    pub config: BTreeMap<String, String>,
+    pub extra_options: BTreeMap<String, String>,
     /// etcd's IDs, in hexadecimal.
     pub member_id: Option<String>,
     /// Of its cluster.
@@ -92,7 +94,7 @@ pub(crate) struct ImportedMember {
     /// The client URLs that it advertises.
     pub client_url: Option<String>,
     /// The names in the member's old certificate for clients that the new one will lack.
-    pub lost_names: Vec<String>,
+    pub lost_certificate_names: Vec<String>,
     /// Its options that have no effect.
     pub dropped_options: Vec<String>,
     adopted_from: Option<String>,
@@ -103,10 +105,13 @@ pub(crate) struct ImportedMember {
 ///
 /// # Errors
 /// If it can't be imported.
-pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Result<ImportedCluster, Diagnostics> {
+pub(crate) async fn read_cluster(
+    connections: &Connections,
+    given: &import_id::ImportTarget,
+) -> Result<ImportedCluster, Diagnostics> {
     match &given.adopted_from {
         Some(service) => foreign::read_foreign_cluster(connections, given, service).await,
-        None => read_back(connections, &given.cluster, &given.servers).await,
+        None => read_provider_made_cluster(connections, &given.cluster_name, &given.servers).await,
     }
 }
 
@@ -125,10 +130,10 @@ where
 {
     let mut models = BTreeMap::new();
     for (key, server) in servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
+        let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
-    let asked = run_on_each_server(connections, &models, READ, false, |_, host| ask(host)).await;
+    let asked = run_on_each_server(connections, &models, CONNECT_TIMEOUT, false, |_, host| ask(host)).await;
     let mut found = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in asked {
@@ -136,7 +141,7 @@ where
             Ok(answer) => drop(found.insert(server, answer)),
             Err(error) => {
                 let problem = format!("Server {server} could not be queried: {error}");
-                diagnostics.append(hindered(RefusalCode::ImportUnreachable, name, &problem));
+                diagnostics.append(import_error_with_code(RefusalCode::ImportUnreachable, name, &problem));
             }
         }
     }
@@ -147,7 +152,10 @@ where
 }
 
 /// The servers with the host keys that they showed, as `etcd_server` pins them.
-pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k String, &'k PresentedHostKeys)>) -> Value {
+pub(crate) fn with_pinned_host_keys<'k>(
+    servers: &Value,
+    keys: impl Iterator<Item = (&'k String, &'k PresentedHostKeys)>,
+) -> Value {
     let mut pinned = servers.clone();
     for (server, keys) in keys {
         let mut with_key = servers.entry(server).clone();
@@ -158,7 +166,7 @@ pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k Str
 }
 
 /// The response for what runs on one server, with the object of Terraform's that it belongs to.
-pub(crate) fn response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
+pub(crate) fn member_import_response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
     let object = found.as_ref().ok().map(|(_, object)| {
         PrivateState::for_object(object.clone())
             .with_flag(PrivateFlag::UnchangedSinceImport)
@@ -171,7 +179,7 @@ pub(crate) fn response(found: Result<(Value, Option<TerraformObjectId>), Diagnos
 }
 
 /// A member's attribute `snapshots`, from the files on its server.
-fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>) -> Value {
+fn snapshots_attribute(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>) -> Value {
     let (Some(schedule), Some(keep), Some(directory)) =
         (schedule, keep.and_then(|keep| keep.parse::<i64>().ok()), directory)
     else {
@@ -187,22 +195,26 @@ fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>
 }
 
 /// Asks all servers of a cluster of this provider's.
-async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Result<ImportedCluster, Diagnostics> {
+async fn read_provider_made_cluster(
+    connections: &Connections,
+    name: &str,
+    servers: &Value,
+) -> Result<ImportedCluster, Diagnostics> {
     let members = query_all_servers(connections, name, servers, |host| async move {
         let script = Script::new("reading back what the server knows of the cluster")
             .set("cluster", name)
-            .include(READ_BACK);
+            .include(READ_BACK_SCRIPT);
         let output = host.run_checked(&script).await?;
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
         let authority = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(ImportedMember {
-            keys: PresentedHostKeys::with_machine_revision(&host).await?,
-            token: text("token"),
-            object: output.value("object").and_then(object_id_for_import),
+            host_keys: PresentedHostKeys::with_machine_revision(&host).await?,
+            cluster_token: text("token"),
+            owning_object: output.value("object").and_then(object_id_for_import),
             configuration: decoded("config"),
             client_url: decoded("config")
-                .and_then(|text| Some(options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
+                .and_then(|text| Some(parse_options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
             bootstrap_configuration: decoded("founding"),
             bootstrapped_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::parse_rfc3339(time).is_some()),
@@ -210,8 +222,8 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable: text("binary"),
             version: text("version"),
-            adopted_from: text("adopted-from").filter(|name| given::is_service(name)),
-            snapshots: snapshots(
+            adopted_from: text("adopted-from").filter(|name| import_id::is_valid_service_name(name)),
+            snapshots: snapshots_attribute(
                 output.value("snapshots.schedule"),
                 output.value("snapshots.keep"),
                 output.value("snapshots.directory"),
@@ -220,24 +232,31 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         })
     })
     .await?;
-    let cluster = together(name, servers, &members)
-        .map_err(|problem| hindered(RefusalCode::ImportClusterUnusable, name, &problem))?;
+    let cluster = merge_into_cluster(name, servers, &members)
+        .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedCluster::new(cluster, members))
 }
 
 /// The one error that an import has.
-pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
+pub(crate) fn import_error(what: &str, problem: &str) -> Diagnostics {
     Diagnostic::error(format!("{what} can't be imported"), problem).into()
 }
 
 /// The same, if the servers are the reason, and not the user's ID.
-pub(crate) fn hindered(code: RefusalCode, what: &str, problem: &str) -> Diagnostics {
-    refused(what, problem).with_default_code(code.into())
+pub(crate) fn import_error_with_code(code: RefusalCode, what: &str, problem: &str) -> Diagnostics {
+    import_error(what, problem).with_default_code(code.into())
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.
-fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMember>) -> Result<Value, String> {
-    let tokens: BTreeSet<&String> = members.values().filter_map(|member| member.token.as_ref()).collect();
+fn merge_into_cluster(
+    name: &str,
+    servers: &Value,
+    members: &BTreeMap<String, ImportedMember>,
+) -> Result<Value, String> {
+    let tokens: BTreeSet<&String> = members
+        .values()
+        .filter_map(|member| member.cluster_token.as_ref())
+        .collect();
     let names = || members.keys().cloned().collect::<Vec<_>>().join(", ");
     let token = match tokens.into_iter().collect::<Vec<_>>()[..] {
         [token] => token.clone(),
@@ -252,7 +271,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
         _ => {
             let list = members
                 .iter()
-                .filter_map(|(server, member)| Some(format!("{server} has {}", member.token.as_ref()?)));
+                .filter_map(|(server, member)| Some(format!("{server} has {}", member.cluster_token.as_ref()?)));
             return Err(format!(
                 "The servers belong to different clusters of this name: {}. List only the servers that share one token in `servers` of the import.",
                 list.collect::<Vec<_>>().join(", ")
@@ -261,7 +280,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
     };
     let configured = members
         .iter()
-        .find_map(|(server, member)| Some((server, options(member.configuration.as_ref()?))));
+        .find_map(|(server, member)| Some((server, parse_options(member.configuration.as_ref()?))));
     let Some((server, options)) = configured else {
         return Err(format!(
             "None of the servers {} has a member of the cluster {name:?}. The servers have the cluster's token, but no member's configuration. Check \
@@ -320,7 +339,10 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, ImportedMemb
         Some(_) => Vec::new(),
         None => initial_members(members).into_iter().map(Value::from).collect(),
     };
-    let servers = with_keys(servers, members.iter().map(|(server, member)| (server, &member.keys)));
+    let servers = with_pinned_host_keys(
+        servers,
+        members.iter().map(|(server, member)| (server, &member.host_keys)),
+    );
     let leader_networks = members.values().find_map(|member| member.leader_networks.clone());
     Ok(object!(CLUSTER {
         leader_networks: leader_networks.map(|names| Value::List(names.into_iter().map(Value::from).collect())),
@@ -346,7 +368,7 @@ fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let founding = members
         .values()
         .find_map(|member| member.bootstrap_configuration.as_ref())
-        .map(|text| options(text));
+        .map(|text| parse_options(text));
     let founding = founding
         .as_ref()
         .and_then(|options| options.get("initial-cluster")?.as_str());
@@ -361,7 +383,7 @@ fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     names
 }
 
-fn options(text: &str) -> yaml::Options {
+fn parse_options(text: &str) -> yaml::Options {
     yaml::parse_options(text).unwrap_or_default()
 }
 

@@ -1,13 +1,13 @@
 use super::*;
 
-fn member(token: Option<&str>, peer_url: &str) -> ImportedMember {
+fn imported_member(token: Option<&str>, peer_url: &str) -> ImportedMember {
     ImportedMember {
-        keys: PresentedHostKeys {
+        host_keys: PresentedHostKeys {
             machine_revision: None,
             server: "ssh-ed25519 AAAA".into(),
             bastion: Some("bastion ssh-ed25519 BBBB".into()),
         },
-        token: token.map(str::to_owned),
+        cluster_token: token.map(str::to_owned),
         configuration: Some(format!(
             "initial-advertise-peer-urls: \"{peer_url}\"\nheartbeat-interval: 150\nelection-timeout: 1500\n"
         )),
@@ -24,14 +24,14 @@ fn servers(names: &[&str]) -> Value {
 
 #[test]
 fn the_cluster_is_built_from_what_its_servers_report() {
-    let mut a1 = member(Some("t"), "https://a1.corp.example:2380");
+    let mut a1 = imported_member(Some("t"), "https://a1.corp.example:2380");
     a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no founding configuration.
-    let b1 = member(Some("t"), "https://b1.corp.example:2380");
+    let b1 = imported_member(Some("t"), "https://b1.corp.example:2380");
     a1.bootstrap_configuration =
         Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());
     let members = BTreeMap::from([("a1".to_owned(), a1), ("b1".to_owned(), b1)]);
-    let cluster = together("main", &servers(&["a1", "b1"]), &members).unwrap();
+    let cluster = merge_into_cluster("main", &servers(&["a1", "b1"]), &members).unwrap();
     assert_eq!(cluster.get("domain").as_str(), Some("corp.example"));
     assert_eq!(cluster.get("heartbeat_interval").as_i64(), Some(150));
     assert_eq!(cluster.get("founders").as_list(), Some(&["a1".into(), "a2".into()][..]));
@@ -49,18 +49,21 @@ fn the_cluster_is_built_from_what_its_servers_report() {
 }
 
 #[test]
-fn servers_that_make_no_cluster_are_refused_with_a_reason() {
+fn servers_that_do_not_form_one_cluster_are_refused_with_a_reason() {
     let said = |members: [(&str, ImportedMember); 2]| {
         let members = members.map(|(name, member)| (name.to_owned(), member));
-        together("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()
+        merge_into_cluster("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()
     };
     let url = "https://a1.main.etcd.internal:2380";
-    let none = said([("a1", member(None, url)), ("b1", member(None, url))]);
+    let none = said([("a1", imported_member(None, url)), ("b1", imported_member(None, url))]);
     assert!(none.contains("created no cluster \"main\" there"), "{none}");
-    let two = said([("a1", member(Some("t"), url)), ("b1", member(Some("u"), url))]);
+    let two = said([
+        ("a1", imported_member(Some("t"), url)),
+        ("b1", imported_member(Some("u"), url)),
+    ]);
     assert!(two.contains("a1 has t, b1 has u"), "{two}");
     let literal = said([
-        ("a1", member(Some("t"), "https://10.0.0.11:2380")),
+        ("a1", imported_member(Some("t"), "https://10.0.0.11:2380")),
         ("b1", ImportedMember::default()),
     ]);
     assert!(

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use crate::backend::etcd::cluster::servers::clusters_on;
+use crate::backend::etcd::cluster::servers::list_cluster_names;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
@@ -50,7 +50,7 @@ impl Clusters {
             .connect(&model, QUERY_TIMEOUT, false)
             .await
             .map_err(|error| error.to_string())?;
-        clusters_on(&host, QUERY_TIMEOUT)
+        list_cluster_names(&host, QUERY_TIMEOUT)
             .await
             .map_err(|error| error.to_string())
     }

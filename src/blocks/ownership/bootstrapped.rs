@@ -13,7 +13,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Writes what a refresh concluded into the state, and keeps it for the plan.
-pub fn note_refresh(
+pub fn record_refreshed_phase(
     session: &Session,
     distribution: Distribution,
     state: &mut Value,
@@ -35,14 +35,14 @@ pub fn note_refresh(
 }
 
 /// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
-pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
+pub fn is_all_data_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
     let session = cluster.known(identity).map(|token| connections.session(token));
     session.is_some_and(|session| session.observations.is_all_data_lost())
 }
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
 pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
-    by_state(prior).or_else(|| {
+    bootstrapped_per_state(prior).or_else(|| {
         connections
             .session(prior.known(identity)?)
             .observations
@@ -51,7 +51,7 @@ pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity:
 }
 
 /// The same, if the state alone settles it.
-pub fn by_state(prior: &Value) -> Option<bool> {
+pub fn bootstrapped_per_state(prior: &Value) -> Option<bool> {
     if prior.is_null() {
         return Some(false);
     }
@@ -64,7 +64,7 @@ pub fn is_bootstrapped_in_state(state: &Value) -> bool {
 }
 
 /// A state with what is known of its founding by now. A cluster that may have been founded counts as founded.
-pub fn as_known(prior: &Value, founded: Option<bool>) -> Value {
+pub fn with_known_bootstrap_phase(prior: &Value, founded: Option<bool>) -> Value {
     let mut known = prior.clone();
     if !prior.is_null() && founded != Some(false) {
         known.set(CLUSTER.founding(), BOOTSTRAPPED);

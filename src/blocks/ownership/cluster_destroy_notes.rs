@@ -8,30 +8,30 @@ use crate::fleet::run_notes::{NoteSubject, PlanEvent, current_run_id, last_event
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
-fn by_token(cluster: &Value) -> NoteSubject {
+fn subject_by_token(cluster: &Value) -> NoteSubject {
     NoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
 }
 
-fn successor(cluster: &Value) -> NoteSubject {
+fn successor_subject(cluster: &Value) -> NoteSubject {
     NoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
 }
 
 /// The plan destroys this cluster.
-pub fn note_destroy(cluster: &Value) {
-    note(&by_token(cluster), PlanEvent::Goes);
+pub fn record_planned_destroy(cluster: &Value) {
+    note(&subject_by_token(cluster), PlanEvent::Goes);
 }
 
 /// The plan may replace the cluster of this name. Terraform does not tell the provider which object a create replaces.
-pub fn note_replacement(cluster: &Value) {
-    note(&successor(cluster), PlanEvent::Comes);
+pub fn record_possible_replacement(cluster: &Value) {
+    note(&successor_subject(cluster), PlanEvent::Comes);
 }
 
-pub fn note_created(cluster: &Value) {
-    note(&successor(cluster), PlanEvent::Done);
+pub fn record_created(cluster: &Value) {
+    note(&successor_subject(cluster), PlanEvent::Done);
 }
 
 /// The private state for a delete in this cluster, with what is needed to learn the cluster's fate.
-pub fn remember(connections: &Connections, cluster: &Value, mut private: PrivateState) -> PrivateState {
+pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut private: PrivateState) -> PrivateState {
     // Shows that the notes of the plan are still there.
     note(&NoteSubject::DeleteInCluster, PlanEvent::Goes);
     private.delete_run_id = current_run_id();
@@ -45,9 +45,9 @@ pub fn remember(connections: &Connections, cluster: &Value, mut private: Private
 /// The fate of the cluster in the plan that made this private state.
 pub fn planned_outcome(cluster: &Value, private: &PrivateState) -> ClusterPlan {
     let noted = |subject: &NoteSubject| last_event_in_run(private.delete_run_id.as_deref()?, subject);
-    if noted(&by_token(cluster)) == Some(PlanEvent::Goes) {
+    if noted(&subject_by_token(cluster)) == Some(PlanEvent::Goes) {
         ClusterPlan::MayBeDestroyed
-    } else if noted(&successor(cluster)) == Some(PlanEvent::Comes) {
+    } else if noted(&successor_subject(cluster)) == Some(PlanEvent::Comes) {
         ClusterPlan::Unknown
     } else if private.has_flag(PrivateFlag::ClusterStays) || noted(&NoteSubject::DeleteInCluster).is_some() {
         ClusterPlan::Stays

@@ -13,27 +13,32 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Members of one kind, as their blocks have them.
-pub struct Members {
+pub struct MemberResourceType {
     /// The type of the block.
-    pub block: &'static str,
+    pub type_name: &'static str,
     /// The attribute of its `cluster` that sets clusters apart.
-    pub cluster: Field<String>,
+    pub cluster_id_field: Field<String>,
     /// The name of one in this process, by its cluster and its server.
     pub resource_key: fn(&str, &str) -> String,
 }
 
-impl Members {
+impl MemberResourceType {
     /// The private state and the refusals of a plan that creates or keeps a member.
-    pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+    pub fn plan_create_or_keep(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: Vec<u8>,
+    ) -> (Vec<u8>, Diagnostics) {
         if prior.is_null() {
             let private = PrivateState::for_planned_create(&private)
                 .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::AllowsUnreachable);
             return (private.encode(), Diagnostics::new());
         }
-        let twice = self.refuse_twice(connections, prior, &private, false);
+        let twice = self.refuse_if_at_two_addresses(connections, prior, &private, false);
         // Only what is to stay is planned so: a deposed object never is.
         if let (Some(cluster), Some(server), Some(newest)) = (
-            self.token(prior),
+            self.cluster_token(prior),
             prior.known(MEMBER.server()),
             connections.newest_objects(),
         ) {
@@ -46,9 +51,14 @@ impl Members {
     }
 
     /// The same for a plan that deletes a member. The private state tells the delete whether the cluster stays.
-    pub async fn goes(&self, connections: &Connections, prior: &Value, private: &[u8]) -> (PrivateState, Diagnostics) {
-        let twice = self.refuse_twice(connections, prior, private, true);
-        let plan = match self.token(prior) {
+    pub async fn plan_delete(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: &[u8],
+    ) -> (PrivateState, Diagnostics) {
+        let twice = self.refuse_if_at_two_addresses(connections, prior, private, true);
+        let plan = match self.cluster_token(prior) {
             Some(token) => {
                 connections
                     .session(token)
@@ -63,30 +73,36 @@ impl Members {
         (private.with_cluster_plan(plan), twice)
     }
 
-    fn token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
-        prior.get(MEMBER.cluster()).known(self.cluster)
+    fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
+        prior.get(MEMBER.cluster()).known(self.cluster_id_field)
     }
 
-    /// The same as [`refuse_twice`] for the member with this state.
-    fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
-        let Some((cluster, server)) = self.token(prior).zip(prior.known(MEMBER.server())) else {
+    /// The same as [`refuse_if_at_two_addresses`] for the member with this state.
+    fn refuse_if_at_two_addresses(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: &[u8],
+        goes: bool,
+    ) -> Diagnostics {
+        let Some((cluster, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
         let (thing, private) = ((self.resource_key)(cluster, server), PrivateState::decode(private));
         let name = format!("member {server}");
-        refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
+        refuse_if_at_two_addresses(connections, (self.type_name, &name), (&thing, &private), goes)
     }
 }
 
 /// Refuses a plan that keeps an object at one address, and deletes it at another one. `block` is its type, and `name` is for the user.
-pub fn refuse_twice(
+pub fn refuse_if_at_two_addresses(
     connections: &Connections,
     (resource_type, name): (&str, &str),
     (thing, private): (&str, &PrivateState),
     goes: bool,
 ) -> Diagnostics {
     let object = private.object_id.as_ref();
-    let elsewhere = note_and_find_twin(thing, private.has_flag(PrivateFlag::UnchangedSinceImport), goes);
+    let elsewhere = record_plan_and_detect_duplicate(thing, private.has_flag(PrivateFlag::UnchangedSinceImport), goes);
     let newest = connections.newest_objects();
     let Some(newest) =
         newest.filter(|newest| newest.record_plan_and_detect_duplicate(thing, object, goes) || elsewhere)
@@ -103,7 +119,7 @@ pub fn refuse_twice(
 
 /// Notes that this plan keeps or deletes an object. Returns whether another alias does the opposite to a second object of the same thing.
 /// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
-fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
+fn record_plan_and_detect_duplicate(thing: &str, imported: bool, goes: bool) -> bool {
     let twins = NoteSubject::Twins {
         resource_key: thing.to_owned(),
         imported_object_is_kept: imported != goes,
@@ -117,39 +133,39 @@ fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
 }
 
 /// An object that is being created. Unless it is kept, what was known before counts again.
-pub struct Creating<'a> {
+pub struct PendingCreate<'a> {
     connections: &'a Connections,
     resource_key: String,
-    before: Option<Option<TerraformObjectId>>,
+    previous_owner: Option<Option<TerraformObjectId>>,
     committed: bool,
 }
 
-impl<'a> Creating<'a> {
+impl<'a> PendingCreate<'a> {
     /// The thing belongs to this object from now on.
     pub fn new(connections: &'a Connections, resource_key: String, object: &TerraformObjectId) -> Self {
-        let before = connections
+        let previous_owner = connections
             .newest_objects()
             .and_then(|newest| newest.record_owner(&resource_key, Some(object.clone())));
         Self {
             connections,
             resource_key,
-            before,
+            previous_owner,
             committed: false,
         }
     }
 
     /// It is there.
-    pub fn keep(mut self) {
+    pub fn commit(mut self) {
         self.committed = true;
     }
 }
 
-impl Drop for Creating<'_> {
+impl Drop for PendingCreate<'_> {
     fn drop(&mut self) {
         if !self.committed
             && let Some(newest) = self.connections.newest_objects()
         {
-            newest.restore_owner(&self.resource_key, self.before.take());
+            newest.restore_owner(&self.resource_key, self.previous_owner.take());
         }
     }
 }

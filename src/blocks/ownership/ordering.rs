@@ -12,11 +12,11 @@ use crate::plugin::value::Value;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum OrderRefusal {
+pub(crate) enum ChangeOrderRefusal {
     ChangesNeedTwoApplies,
 }
 
-fn servers(member: &Value) -> BTreeSet<&String> {
+fn cluster_server_names(member: &Value) -> BTreeSet<&String> {
     member
         .known(MEMBER.cluster().servers())
         .into_iter()
@@ -26,12 +26,12 @@ fn servers(member: &Value) -> BTreeSet<&String> {
 }
 
 /// Of an `etcd_member` or an `etcd_k3s_server`.
-pub(crate) fn size(prior: &Value, planned_servers: &Value) -> ClusterSize {
-    let planned_servers = servers(planned_servers).len();
+pub(crate) fn cluster_size(prior: &Value, planned_servers: &Value) -> ClusterSize {
+    let planned_servers = cluster_server_names(planned_servers).len();
     let prior_servers = if prior.is_null() {
         planned_servers
     } else {
-        servers(prior).len()
+        cluster_server_names(prior).len()
     };
     ClusterSize {
         prior_servers,
@@ -40,13 +40,18 @@ pub(crate) fn size(prior: &Value, planned_servers: &Value) -> ClusterSize {
 }
 
 /// Whether the members that stay are too few to restart before the new ones have joined.
-pub(crate) fn leaves_too_few(prior: &Value, planned: &Value) -> bool {
-    joins_and_restarts_deadlock(&servers(prior), &servers(planned))
+pub(crate) fn too_few_stay_to_restart(prior: &Value, planned: &Value) -> bool {
+    joins_and_restarts_deadlock(&cluster_server_names(prior), &cluster_server_names(planned))
 }
 
 /// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
-pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
-    let (before, after) = (servers(prior), servers(planned));
+pub(crate) fn refuse_swap_with_restart(
+    session: &Session,
+    prior: &Value,
+    planned: &Value,
+    change: &str,
+) -> Option<Diagnostic> {
+    let (before, after) = (cluster_server_names(prior), cluster_server_names(planned));
     if !joins_and_restarts_deadlock(&before, &after) || !session.once_per_run.should_report("two applies") {
         return None;
     }
@@ -63,16 +68,21 @@ pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, cha
          and {change} in the next.\n\nIf the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
          {leaving} is down, remove it first."
     );
-    Some(two_applies(detail))
+    Some(needs_two_applies_error(detail))
 }
 
 /// Refuses to add or replace another server beside a `change` during which etcd lets no member join. Once for a cluster.
-pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
+pub(crate) fn refuse_join_during_change(
+    session: &Session,
+    prior: &Value,
+    planned: &Value,
+    change: &str,
+) -> Option<Diagnostic> {
     let joins = |name: &&String| {
         let [before, after] = [prior, planned].map(|member| member.get(MEMBER.cluster().servers()).entry(name));
         planned.known(MEMBER.server()) != Some(name) && (before.is_null() || has_another_instance_id(before, after))
     };
-    let coming = servers(planned).into_iter().find(joins)?;
+    let coming = cluster_server_names(planned).into_iter().find(joins)?;
     let detail = format!(
         "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
          changed nothing. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
@@ -80,26 +90,26 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
     session
         .once_per_run
         .should_report("two applies")
-        .then(|| two_applies(detail))
+        .then(|| needs_two_applies_error(detail))
 }
 
 /// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.
-pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
+pub(crate) fn refuse_replacement_with_new_minor(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
     let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.major_minor().1;
-    let size = size(&Value::Null, planned);
+    let size = cluster_size(&Value::Null, planned);
     let have_all_answered = others.len() + 1 == size.planned_servers;
     if !have_all_answered || others.contains(&minor) || !size.restart_must_wait_for_join(others.len(), true) {
         return None;
     }
     let (server, other) = (planned.known(MEMBER.server())?, others.first()?);
-    Some(two_applies(format!(
+    Some(needs_two_applies_error(format!(
         "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
          without it they are too few for a rolling restart. This step changed nothing. Replace the member with `version` set to a release of 3.{other}, and \
          change `version` in the next apply."
     )))
 }
 
-fn two_applies(detail: String) -> Diagnostic {
+fn needs_two_applies_error(detail: String) -> Diagnostic {
     Diagnostic::error("These changes need two applies", detail)
-        .with_default_code(Some(OrderRefusal::ChangesNeedTwoApplies.into()))
+        .with_default_code(Some(ChangeOrderRefusal::ChangesNeedTwoApplies.into()))
 }

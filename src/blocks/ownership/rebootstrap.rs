@@ -1,7 +1,9 @@
 //! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::core::membership::rebootstrap`].
 
-use super::bootstrapped::{as_known, is_bootstrapped_in_state, is_lost, observed_bootstrapped};
-use super::objects::refuse_twice;
+use super::bootstrapped::{
+    is_all_data_lost, is_bootstrapped_in_state, observed_bootstrapped, with_known_bootstrap_phase,
+};
+use super::objects::refuse_if_at_two_addresses;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
@@ -15,53 +17,53 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// A plan can't refuse that: Terraform does not ask the provider about the delete of a tainted object.
-pub const TAINTED: &str =
+pub const UNTAINT_ADVICE: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> NoteSubject {
-    let resource_type = kind.cluster.to_owned();
+fn run_note_subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> NoteSubject {
+    let resource_type = kind.cluster_type.to_owned();
     NoteSubject::Cluster { resource_type, cluster }
 }
 
 /// Returns a cluster on the same servers to which another alias does the opposite.
-fn note_and_find_opposite(
+fn record_plan_and_find_opposite(
     kind: ClusterResourceTypes,
     event: PlanEvent,
     cluster: &PlannedCluster,
 ) -> Option<PlannedCluster> {
-    match run_notes::note_and_find_opposite(&subject(kind, cluster.clone()), event)? {
+    match run_notes::note_and_find_opposite(&run_note_subject(kind, cluster.clone()), event)? {
         NoteSubject::Cluster { cluster, .. } => Some(cluster),
         _ => None,
     }
 }
 
 /// A cluster was made or taken away.
-pub fn done(kind: ClusterResourceTypes, block: &Value) {
-    run_notes::note(&subject(kind, planned(block)), PlanEvent::Done);
+pub fn record_applied(kind: ClusterResourceTypes, block: &Value) {
+    run_notes::note(&run_note_subject(kind, to_planned_cluster(block)), PlanEvent::Done);
 }
 
 #[derive(Clone, Copy)]
 pub struct ClusterResourceTypes {
     /// The block of the cluster.
-    pub cluster: &'static str,
+    pub cluster_type: &'static str,
     /// The block of its members.
-    pub member: &'static str,
+    pub member_type: &'static str,
     /// The attribute that sets it apart.
-    pub token: Field<String>,
+    pub token_field: Field<String>,
 }
 
-pub const ETCD: ClusterResourceTypes = ClusterResourceTypes {
-    cluster: "etcd_cluster",
-    member: "etcd_member",
-    token: CLUSTER.token(),
+pub const ETCD_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
+    cluster_type: "etcd_cluster",
+    member_type: "etcd_member",
+    token_field: CLUSTER.token(),
 };
-pub const K3S: ClusterResourceTypes = ClusterResourceTypes {
-    cluster: "etcd_k3s_cluster",
-    member: "etcd_k3s_server",
-    token: K3S_CLUSTER.id(),
+pub const K3S_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
+    cluster_type: "etcd_k3s_cluster",
+    member_type: "etcd_k3s_server",
+    token_field: K3S_CLUSTER.id(),
 };
 
-fn planned(block: &Value) -> PlannedCluster {
+fn to_planned_cluster(block: &Value) -> PlannedCluster {
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let servers = block.known(CLUSTER.servers());
     let places = servers
@@ -79,12 +81,12 @@ fn planned(block: &Value) -> PlannedCluster {
 }
 
 /// The plan of a delete.
-pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> Diagnostics {
-    let prior = &as_known(prior, observed_bootstrapped(connections, prior, kind.token));
-    let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
-    let cluster = planned(prior);
+pub fn plan_delete(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> Diagnostics {
+    let prior = &with_known_bootstrap_phase(prior, observed_bootstrapped(connections, prior, kind.token_field));
+    let mut diagnostics = refuse_cluster_at_two_addresses(connections, kind, prior, true);
+    let cluster = to_planned_cluster(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
-        let (resource_type, cluster_name) = (kind.cluster, &cluster.name);
+        let (resource_type, cluster_name) = (kind.cluster_type, &cluster.name);
         diagnostics.push(
             SharedRefusal::ClusterDeletionProtected {
                 resource_type,
@@ -93,70 +95,76 @@ pub fn goes(connections: &Connections, kind: ClusterResourceTypes, prior: &Value
             .into(),
         );
     }
-    if has_data(connections, kind, prior) {
-        let new = connections.with_planned_clusters(kind.cluster, |clusters| {
-            clusters.record_destroy(token(kind, prior), cluster.clone())
+    if cluster_has_data(connections, kind, prior) {
+        let new = connections.with_planned_clusters(kind.cluster_type, |clusters| {
+            clusters.record_destroy(cluster_token(kind, prior), cluster.clone())
         });
-        let elsewhere = note_and_find_opposite(kind, PlanEvent::Goes, &cluster);
-        diagnostics.extend(new.flatten().or(elsewhere).map(|new| refusal(kind, &cluster, &new)));
+        let elsewhere = record_plan_and_find_opposite(kind, PlanEvent::Goes, &cluster);
+        diagnostics.extend(
+            new.flatten()
+                .or(elsewhere)
+                .map(|new| replaced_by_empty_refusal(kind, &cluster, &new)),
+        );
     }
-    if let Some(token) = prior.known(kind.token) {
+    if let Some(token) = prior.known(kind.token_field) {
         connections.session(token).plans.record_cluster_destroyed();
     }
     diagnostics
 }
 
 /// The plan of a create, or of a change. A replacement has both.
-pub fn comes_or_stays(
+pub fn plan_create_or_keep(
     connections: &Connections,
     kind: ClusterResourceTypes,
     prior: &Value,
     planned_block: &Value,
 ) -> Diagnostics {
     if !prior.is_null() {
-        if has_data(connections, kind, prior) {
-            connections.with_planned_clusters(kind.cluster, |clusters| {
-                clusters.record_retain(token(kind, prior), planned(prior))
+        if cluster_has_data(connections, kind, prior) {
+            connections.with_planned_clusters(kind.cluster_type, |clusters| {
+                clusters.record_retain(cluster_token(kind, prior), to_planned_cluster(prior))
             });
         }
-        return refuse_twice_cluster(connections, kind, prior, false);
+        return refuse_cluster_at_two_addresses(connections, kind, prior, false);
     }
-    let new = planned(planned_block);
-    let old = connections.with_planned_clusters(kind.cluster, |clusters| clusters.record_create(new.clone()));
-    let elsewhere = note_and_find_opposite(kind, PlanEvent::Comes, &new);
+    let new = to_planned_cluster(planned_block);
+    let old = connections.with_planned_clusters(kind.cluster_type, |clusters| clusters.record_create(new.clone()));
+    let elsewhere = record_plan_and_find_opposite(kind, PlanEvent::Comes, &new);
     let old = old.flatten().or(elsewhere);
-    old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
+    old.map(|old| replaced_by_empty_refusal(kind, &old, &new))
+        .into_iter()
+        .collect()
 }
 
-fn has_data(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> bool {
-    is_bootstrapped_in_state(prior) && !is_lost(connections, prior, kind.token)
+fn cluster_has_data(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> bool {
+    is_bootstrapped_in_state(prior) && !is_all_data_lost(connections, prior, kind.token_field)
 }
 
 /// Refuses a plan that keeps the cluster, and deletes it at another address.
-fn refuse_twice_cluster(
+fn refuse_cluster_at_two_addresses(
     connections: &Connections,
     kind: ClusterResourceTypes,
     prior: &Value,
     goes: bool,
 ) -> Diagnostics {
-    let name = format!("cluster {}", planned(prior).name);
-    let thing = format!("{} {}", kind.cluster, token(kind, prior));
-    refuse_twice(
+    let name = format!("cluster {}", to_planned_cluster(prior).name);
+    let thing = format!("{} {}", kind.cluster_type, cluster_token(kind, prior));
+    refuse_if_at_two_addresses(
         connections,
-        (kind.cluster, &name),
+        (kind.cluster_type, &name),
         (&thing, &PrivateState::default()),
         goes,
     )
 }
 
-fn token(kind: ClusterResourceTypes, block: &Value) -> &str {
-    block.known(kind.token).unwrap_or_default()
+fn cluster_token(kind: ClusterResourceTypes, block: &Value) -> &str {
+    block.known(kind.token_field).unwrap_or_default()
 }
 
-fn refusal(kind: ClusterResourceTypes, old: &PlannedCluster, new: &PlannedCluster) -> Diagnostic {
+fn replaced_by_empty_refusal(kind: ClusterResourceTypes, old: &PlannedCluster, new: &PlannedCluster) -> Diagnostic {
     SharedRefusal::ClusterReplacedByEmpty {
-        cluster_resource_type: kind.cluster,
-        member_resource_type: kind.member,
+        cluster_resource_type: kind.cluster_type,
+        member_resource_type: kind.member_type,
         old_name: &old.name,
         new_name: &new.name,
     }

@@ -1,7 +1,7 @@
 //! The certificates that the servers of a cluster have, and whether their members run with them.
 
-use super::READ;
-use crate::backend::k3s::TRUST;
+use super::OBSERVE_CONNECT_TIMEOUT;
+use crate::backend::k3s::DATASTORE_CA_FUNCTIONS;
 use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::etcd::certificates::{Serial, parse};
 use crate::fleet::members::certificates;
@@ -11,26 +11,33 @@ use crate::host::{Fragment, Output, Script};
 
 const CERTIFICATES_SCRIPT: Fragment = Fragment::commands(
     include_str!("certificates.sh"),
-    &[certificates::REPORT_CERTIFICATES_FUNCTION, TRUST],
+    &[certificates::REPORT_CERTIFICATES_FUNCTION, DATASTORE_CA_FUNCTIONS],
 );
 
 /// The answer of one server.
-pub(crate) struct Certificates(Output);
+pub(crate) struct ObservedCertificates(Output);
 
 /// Asks all servers at once.
-pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -> ResultsByServer<Certificates> {
+pub(crate) async fn observe_certificates(
+    connections: &Connections,
+    cluster: &ClusterModel,
+) -> ResultsByServer<ObservedCertificates> {
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
         .include(CERTIFICATES_SCRIPT);
-    let seen = run_on_each_server(connections, &cluster.servers, READ, false, |_, host| async move {
-        host.run_checked(script).await.map(Certificates)
-    });
+    let seen = run_on_each_server(
+        connections,
+        &cluster.servers,
+        OBSERVE_CONNECT_TIMEOUT,
+        false,
+        |_, host| async move { host.run_checked(script).await.map(ObservedCertificates) },
+    );
     seen.await
 }
 
-impl Certificates {
+impl ObservedCertificates {
     /// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
-    pub(crate) fn trusts(&self, authorities: &ClusterCas) -> bool {
+    pub(crate) fn runs_with_cas(&self, authorities: &ClusterCas) -> bool {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
@@ -38,7 +45,7 @@ impl Certificates {
             && certificates::reported_pem(&self.0, "client-ca") == Some(authorities.client.trusted_pem())
     }
 
-    pub(crate) fn is_issued(&self, authorities: &ClusterCas) -> bool {
+    pub(crate) fn are_all_signed_by(&self, authorities: &ClusterCas) -> bool {
         [
             ("peer", &authorities.peer),
             ("peer-client", &authorities.peer),
@@ -54,7 +61,7 @@ impl Certificates {
     }
 
     /// The serial numbers of the member's own certificates, by file.
-    pub(crate) fn serials(&self) -> impl Iterator<Item = (&'static str, Serial)> {
+    pub(crate) fn serial_numbers(&self) -> impl Iterator<Item = (&'static str, Serial)> {
         let files = ["peer", "peer-client", "server", "operator"].into_iter();
         files.filter_map(|file| Some((file, parse(certificates::reported_pem(&self.0, file)?).ok()?.serial)))
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::READ;
-use super::observation::Observation;
+use super::OBSERVE_CONNECT_TIMEOUT;
+use super::observation::ServerObservation;
 use super::servers::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::is_bootstrapped;
@@ -19,51 +19,56 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 
 /// A cluster as its state has it.
-pub(crate) struct Before {
+pub(crate) struct PriorCluster {
     /// The cluster, with its authorities.
     pub cluster: ClusterModel,
     pub topology: Topology,
     /// As the state has it. A create ends before its members start.
-    pub phase: BootstrapPhase,
+    pub bootstrap_phase: BootstrapPhase,
 }
 
-impl Before {
+impl PriorCluster {
     /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
     pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
-        if self.phase == BootstrapPhase::Bootstrapped || session.observations.is_bootstrapped() == Some(true) {
+        if self.bootstrap_phase == BootstrapPhase::Bootstrapped || session.observations.is_bootstrapped() == Some(true)
+        {
             return Some(true);
         }
-        let servers = bootstrap_decision_input(&observed(connections, &self.cluster, &self.topology).await);
+        let servers = bootstrap_decision_input(&observe_servers(connections, &self.cluster, &self.topology).await);
         is_bootstrapped(self.cluster.token(), &self.cluster.initial_members(), &servers)
             .inspect(|founded| session.observations.record_bootstrapped(*founded))
     }
 }
 
 /// Observes all servers at once.
-async fn observed(
+async fn observe_servers(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
-) -> ResultsByServer<Observation> {
-    let observed = run_on_each_server(connections, &cluster.servers, READ, false, |name, host| async move {
-        observe(&host, topology, name, None).await
-    });
+) -> ResultsByServer<ServerObservation> {
+    let observed = run_on_each_server(
+        connections,
+        &cluster.servers,
+        OBSERVE_CONNECT_TIMEOUT,
+        false,
+        |name, host| async move { observe(&host, topology, name, None).await },
+    );
     observed.await
 }
 
 /// The servers of a cluster that is in the state.
-pub(crate) struct Previous<'a> {
+pub(crate) struct ClusterCleanup<'a> {
     pub connections: &'a Connections,
-    pub before: &'a Before,
+    pub prior: &'a PriorCluster,
     /// How long a server may take to be reached.
-    pub within: Duration,
+    pub connect_timeout: Duration,
 }
 
 #[async_trait]
-impl CleanupBackend for Previous<'_> {
+impl CleanupBackend for ClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        self.before.query_bootstrapped(self.connections).await
+        self.prior.query_bootstrapped(self.connections).await
     }
 
     async fn clean_up(
@@ -71,13 +76,13 @@ impl CleanupBackend for Previous<'_> {
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        let Before { cluster, topology, .. } = self.before;
+        let PriorCluster { cluster, topology, .. } = self.prior;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
         let cleared = run_on_each_server(
             self.connections,
             &servers,
-            self.within,
+            self.connect_timeout,
             false,
             |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), members).await },
         );
@@ -95,7 +100,7 @@ impl CleanupBackend for Previous<'_> {
             key_rotation: None,
             previously_linked_servers: BTreeSet::new(),
             links_of_leaving_servers: BTreeMap::new(),
-            timeout: self.within,
+            timeout: self.connect_timeout,
         };
         linking.remove_from_servers(gone).await;
         with_classified_failures(cleared)

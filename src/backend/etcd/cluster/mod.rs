@@ -5,13 +5,13 @@ pub(crate) mod cleanup;
 pub(crate) mod observation;
 mod preflight;
 pub(crate) mod reconcile;
-mod recovering;
-pub(crate) mod refreshing;
-pub(crate) mod restoring;
-pub(crate) mod rolling_back;
+mod recovery;
+pub(crate) mod refresh;
+pub(crate) mod restore;
+pub(crate) mod rollback;
 pub(crate) mod servers;
-pub(crate) mod strangers;
 pub(crate) mod survivor;
+pub(crate) mod unknown_hosts_entries;
 
 /// How long a server may take to be reached for an observation.
-pub(crate) const READ: std::time::Duration = std::time::Duration::from_secs(20);
+pub(crate) const OBSERVE_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);

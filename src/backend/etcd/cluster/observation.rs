@@ -16,30 +16,30 @@ use crate::host::ClockOffset;
 
 /// The cluster's files on one server, and the view in its hosts file.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Observation {
+pub(crate) struct ServerObservation {
     /// For the decision on founding.
-    pub holding: ServerContents,
+    pub contents: ServerContents,
     /// Data of a previous member of a cluster of this name, which was set aside.
-    pub aside: Vec<String>,
+    pub moved_aside_data_dirs: Vec<String>,
     /// Whether a process of its member runs.
-    pub runs: bool,
+    pub member_is_running: bool,
     /// Whether the adoption of its member has begun, and not ended.
-    pub adopting: bool,
+    pub adoption_is_unfinished: bool,
     /// Its clock against ours.
-    pub clock: Option<ClockOffset>,
+    pub clock_offset: Option<ClockOffset>,
     /// The kind of machine if it listens for the preflight, or why it does not. `None` if it was not asked to.
-    pub listening: Option<Result<String, String>>,
+    pub preflight_listener: Option<Result<String, String>>,
     /// The facts that the scripts of the preflight's checks found.
-    pub checked: ServerMeasurements,
+    pub preflight_measurements: ServerMeasurements,
     pub machine: MachineIdentity,
     /// A certificate to talk to the members with, if it was asked for one.
-    pub lent: Option<BorrowedCertificate>,
+    pub borrowed_certificate: Option<BorrowedCertificate>,
     /// The addresses that the names of the servers have on this one. Other entries of its block keep the name that they have there.
-    pub addresses: BTreeMap<String, String>,
+    pub peer_addresses: BTreeMap<String, String>,
     /// Services by which members find each other, and which are stopped.
-    pub stopped: Vec<String>,
+    pub stopped_connectivity_units: Vec<String>,
     /// Whether its keys for links are to be replaced.
-    pub keys_due: bool,
+    pub link_keys_need_rotation: bool,
     /// The CAs that its member trusts for peers and for clients, unless they have expired.
     pub trusted_ca_digests: [BTreeSet<String>; 2],
 }
@@ -60,21 +60,21 @@ pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSe
     }
 }
 
-impl Observation {
-    pub(crate) fn shown(&self) -> ServerTokenAndCas {
+impl ServerObservation {
+    pub(crate) fn token_and_cas(&self) -> ServerTokenAndCas {
         ServerTokenAndCas {
-            token: self.holding.cluster_token.clone(),
+            token: self.contents.cluster_token.clone(),
             trusted_cas: self.trusted_ca_digests.clone(),
         }
     }
 
     /// The facts that decisions need.
-    pub(crate) fn observed(&self) -> ObservedClusterServer {
+    pub(crate) fn to_decision_input(&self) -> ObservedClusterServer {
         ObservedClusterServer {
-            contents: self.holding.clone(),
-            member_is_running: self.runs,
+            contents: self.contents.clone(),
+            member_is_running: self.member_is_running,
             machine: self.machine.clone(),
-            moved_aside_data_dirs: self.aside.clone(),
+            moved_aside_data_dirs: self.moved_aside_data_dirs.clone(),
         }
     }
 }

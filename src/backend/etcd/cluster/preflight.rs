@@ -1,13 +1,13 @@
 //! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. The next step stops
 //! the listeners, or they time out.
 
-mod reading;
-mod renewing;
+mod listener_renewal;
+mod output_parsing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::observation::Observation;
+use super::observation::ServerObservation;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::preflight::PreflightModel;
 use crate::core::membership::preflight::{
@@ -20,25 +20,25 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::host::{Host, Output, PATH_CHECK_FUNCTIONS, RunError, Script};
-use renewing::Renewing;
+use listener_renewal::ListenerRenewals;
 
 /// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.
-const DIALLING: u64 = 5;
+const DIAL_TIMEOUT_SECS: u64 = 5;
 /// How long the end of what listens may take to reach a server: it ends by itself too.
-const ENDING: Duration = Duration::from_secs(15);
+const STOP_LISTENER_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Preflight<'a> {
     connections: &'a Connections,
     cluster: &'a ClusterModel,
     topology: &'a Topology,
-    checks: PreflightModel,
-    fresh: BTreeSet<String>,
+    settings: PreflightModel,
+    new_servers: BTreeSet<String>,
     /// Those whose members run, and are to listen for peers at another port.
-    moved: BTreeSet<String>,
+    servers_with_new_peer_port: BTreeSet<String>,
     /// Those that were asked to listen.
     listening_servers: BTreeSet<String>,
     nonce: String,
-    renewing: Renewing,
+    listener_renewals: ListenerRenewals,
 }
 
 impl<'a> Preflight<'a> {
@@ -47,26 +47,29 @@ impl<'a> Preflight<'a> {
         connections: &'a Connections,
         cluster: &'a ClusterModel,
         topology: &'a Topology,
-        fresh: BTreeSet<String>,
-        moved: BTreeSet<String>,
+        new_servers: BTreeSet<String>,
+        servers_with_new_peer_port: BTreeSet<String>,
         nonce: String,
     ) -> Self {
         Self {
             connections,
             cluster,
             topology,
-            checks: cluster.preflight.clone().unwrap_or_default(),
-            listening_servers: fresh.union(&moved).cloned().collect(),
-            fresh,
-            moved,
+            settings: cluster.preflight.clone().unwrap_or_default(),
+            listening_servers: new_servers.union(&servers_with_new_peer_port).cloned().collect(),
+            new_servers,
+            servers_with_new_peer_port,
             nonce,
-            renewing: Renewing::default(),
+            listener_renewals: ListenerRenewals::default(),
         }
     }
 
     /// Appends the scripts of the checks and the listener to the observation of a server. They run at the same time.
-    pub(super) fn begin(&self, script: Script, server: &str) -> Script {
-        let (fresh, moved) = (self.fresh.contains(server), self.moved.contains(server));
+    pub(super) fn add_start_steps(&self, script: Script, server: &str) -> Script {
+        let (fresh, moved) = (
+            self.new_servers.contains(server),
+            self.servers_with_new_peer_port.contains(server),
+        );
         let Some((_, place)) = self.topology.find_server(server).ok().filter(|_| fresh || moved) else {
             return script;
         };
@@ -75,10 +78,10 @@ impl<'a> Preflight<'a> {
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
-        let checks = CHECKS.iter().filter(|check| self.checks.is_check_enabled(check.name));
+        let checks = CHECKS.iter().filter(|check| self.settings.is_check_enabled(check.name));
         let probes: Vec<_> = checks.filter_map(|check| check.probe.as_ref()).collect();
         if fresh && !probes.is_empty() {
-            let data = self.checks.data_dir.clone();
+            let data = self.settings.data_dir.clone();
             script = script
                 .set(
                     "disk_of",
@@ -90,10 +93,10 @@ impl<'a> Preflight<'a> {
                 script = script.line(probe.script).line(call);
             }
         }
-        if self.listens() {
+        if self.needs_listeners() {
             let place = place.peer_listen_address();
             script = script
-                .set("preflight_unit", unit(self.topology.cluster_name()))
+                .set("preflight_unit", listener_unit_name(self.topology.cluster_name()))
                 .set("listen", place.to_string())
                 .set("port", place.port().to_string())
                 .set("answer", network::responder_script(server, place.port()))
@@ -103,37 +106,38 @@ impl<'a> Preflight<'a> {
         script.line("wait")
     }
 
-    /// Keeps the listener that [`Self::begin`] starts on this server alive, until the pairs have been dialled.
-    pub(super) fn keep_listening(&self, host: &Host, server: &str) {
-        if self.listening_servers.contains(server) && self.listens() {
-            self.renewing.begin(host.clone(), &unit(self.topology.cluster_name()));
+    /// Keeps the listener that [`Self::add_start_steps`] starts on this server alive, until the pairs have been dialled.
+    pub(super) fn keep_listener_alive(&self, host: &Host, server: &str) {
+        if self.listening_servers.contains(server) && self.needs_listeners() {
+            self.listener_renewals
+                .start_renewing(host.clone(), &listener_unit_name(self.topology.cluster_name()));
         }
     }
 
-    fn listens(&self) -> bool {
-        self.checks.tests_peer_ports() && self.topology.servers().len() > 1
+    fn needs_listeners(&self) -> bool {
+        self.settings.tests_peer_ports() && self.topology.servers().len() > 1
     }
 
     /// Leaves out of what was observed what is not to be looked at.
-    pub(super) fn forget(&self, observed: &mut ResultsByServer<Observation>) {
+    pub(super) fn drop_disabled_port_findings(&self, observed: &mut ResultsByServer<ServerObservation>) {
         for observation in observed.values_mut().flatten() {
-            if !self.checks.is_check_enabled(PORTS.name) {
-                observation.holding.ports_in_use.clear();
+            if !self.settings.is_check_enabled(PORTS.name) {
+                observation.contents.ports_in_use.clear();
             }
         }
     }
 
     /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
-    pub(crate) async fn run(
+    pub(crate) async fn dial_and_measure(
         &self,
-        observed: &ResultsByServer<Observation>,
+        observed: &ResultsByServer<ServerObservation>,
         fresh: &BTreeSet<String>,
         down: &[FailedLink],
         within: Duration,
     ) -> PreflightMeasurements {
         let names = CHECKS.iter().map(|check| check.name);
         let mut findings = PreflightMeasurements {
-            disabled_checks: names.filter(|name| !self.checks.is_check_enabled(name)).collect(),
+            disabled_checks: names.filter(|name| !self.settings.is_check_enabled(name)).collect(),
             ..PreflightMeasurements::default()
         };
         let mut scripts = BTreeMap::new();
@@ -143,13 +147,13 @@ impl<'a> Preflight<'a> {
                 continue;
             };
             let is_fresh = fresh.contains(name);
-            let checked = is_fresh.then(|| observation.checked.clone());
+            let checked = is_fresh.then(|| observation.preflight_measurements.clone());
             let server = ServerMeasurements {
                 network: place.network.to_string(),
                 is_new: is_fresh,
-                clock_offset_ms: observation.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
-                ports_in_use: if is_fresh || self.moved.contains(name) {
-                    observation.holding.ports_in_use.clone()
+                clock_offset_ms: observation.clock_offset.map(|clock| (clock.ms, clock.uncertainty_ms)),
+                ports_in_use: if is_fresh || self.servers_with_new_peer_port.contains(name) {
+                    observation.contents.ports_in_use.clone()
                 } else {
                     Vec::new()
                 },
@@ -157,11 +161,11 @@ impl<'a> Preflight<'a> {
             };
             findings.servers.insert(name.clone(), server);
             let (mut plain, mut probes) = (Vec::new(), Vec::new());
-            for (target, listens) in self.targets(name, (observed, fresh), &mut findings.pairs) {
+            for (target, listens) in self.dial_targets(name, (observed, fresh), &mut findings.pairs) {
                 if listens { &mut probes } else { &mut plain }.push(target);
             }
             if !plain.is_empty() || !probes.is_empty() {
-                scripts.insert(name.clone(), self.script(&probes, &plain));
+                scripts.insert(name.clone(), self.dial_script(&probes, &plain));
             }
         }
         let servers = self
@@ -178,10 +182,10 @@ impl<'a> Preflight<'a> {
             host.run_checked(script).await.map(Some)
         })
         .await;
-        self.renewing.end();
+        self.listener_renewals.stop_all();
         for (name, outcome) in outputs {
             match outcome {
-                Ok(Some(output)) => self.read(&name, &output, observed, &mut findings),
+                Ok(Some(output)) => self.record_dial_results(&name, &output, observed, &mut findings),
                 Ok(None) => {}
                 Err(error) => {
                     for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
@@ -192,12 +196,12 @@ impl<'a> Preflight<'a> {
         }
         findings.make_round_trips_symmetric();
         links::mark_pairs_with_failed_links(down, &mut findings.pairs);
-        findings.firewalls = self.firewalls(&findings.pairs, within).await;
+        findings.firewalls = self.detect_firewalls(&findings.pairs, within).await;
         findings
     }
 
     /// Asks only servers that others did not reach. So a good preflight has no further round trip.
-    async fn firewalls(&self, pairs: &[DialedPair], within: Duration) -> BTreeMap<String, Firewall> {
+    async fn detect_firewalls(&self, pairs: &[DialedPair], within: Duration) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| {
             pairs
@@ -206,7 +210,7 @@ impl<'a> Preflight<'a> {
                 .any(|(_, to, _)| to == name)
         });
         let script = &Script::new("looking for a firewall")
-            .timeout(ENDING)
+            .timeout(STOP_LISTENER_TIMEOUT)
             .line(Firewall::DETECT_SCRIPT);
         let answers = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
@@ -220,32 +224,32 @@ impl<'a> Preflight<'a> {
 
     /// The servers that `from` connects to, and whether the preflight listens there instead of a running etcd. Connections that can't be tried are
     /// noted in `pairs`.
-    fn targets(
+    fn dial_targets(
         &self,
         from: &str,
-        (observed, fresh): (&ResultsByServer<Observation>, &BTreeSet<String>),
+        (observed, fresh): (&ResultsByServer<ServerObservation>, &BTreeSet<String>),
         pairs: &mut Vec<DialedPair>,
     ) -> Vec<(DialTarget, bool)> {
         let mut targets = Vec::new();
-        if !self.checks.tests_peer_ports() {
+        if !self.settings.tests_peer_ports() {
             return targets;
         }
         for (to, outcome) in observed.iter().filter(|(to, _)| *to != from) {
             let Ok(there) = outcome else { continue };
-            if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.moved.contains(to) {
+            if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.servers_with_new_peer_port.contains(to) {
                 continue;
             }
             let Ok(place) = self.topology.peer_endpoint_from(from, to) else {
                 continue;
             };
-            let outcome = match (&there.listening, there.runs) {
+            let outcome = match (&there.preflight_listener, there.member_is_running) {
                 (Some(Ok(_)), _) | (None, true) => DialOutcome::NotTested("the test gave no result".to_owned()),
                 (Some(Err(why)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {why}")),
                 (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
-            let listens = matches!(there.listening, Some(Ok(_)));
+            let listens = matches!(there.preflight_listener, Some(Ok(_)));
             pairs.push(dialing::dialed_pair(self.topology, (from, to), &place, outcome));
-            if listens || (there.listening.is_none() && there.runs) {
+            if listens || (there.preflight_listener.is_none() && there.member_is_running) {
                 let target = DialTarget {
                     name: to.clone(),
                     port: place.port,
@@ -257,37 +261,37 @@ impl<'a> Preflight<'a> {
         targets
     }
 
-    fn script(&self, probes: &[DialTarget], plain: &[DialTarget]) -> Script {
+    fn dial_script(&self, probes: &[DialTarget], plain: &[DialTarget]) -> Script {
         let script = Script::new("testing the network")
             .set("probes", dialing::format_targets(probes))
             .set("nonce", &self.nonce)
-            .set("seconds", DIALLING.to_string());
+            .set("seconds", DIAL_TIMEOUT_SECS.to_string());
         let script = dialing::add_resolve_steps(script, probes, "probes").line(network::PROBE_SCRIPT);
-        dialing::add_dial_steps_with_extra_targets(script, plain, "$plain", DIALLING, 1).line("wait")
+        dialing::add_dial_steps_with_extra_targets(script, plain, "$plain", DIAL_TIMEOUT_SECS, 1).line("wait")
     }
 
-    fn read(
+    fn record_dial_results(
         &self,
         name: &str,
         output: &Output,
-        observed: &ResultsByServer<Observation>,
+        observed: &ResultsByServer<ServerObservation>,
         findings: &mut PreflightMeasurements,
     ) {
-        let dialled = dialing::parse_dial_results(output, DIALLING);
-        let times = self.checks.measures_round_trips();
+        let dialled = dialing::parse_dial_results(output, DIAL_TIMEOUT_SECS);
+        let times = self.settings.measures_round_trips();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
-            let machine = listening.and_then(|seen| seen.listening.as_ref()?.as_ref().ok());
-            let plain = dialled.get(&pair.to).map(reading::attempt);
+            let machine = listening.and_then(|seen| seen.preflight_listener.as_ref()?.as_ref().ok());
+            let plain = dialled.get(&pair.to).map(output_parsing::to_connect_attempt);
             network::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
         }
     }
 
     /// Ends what listens, where nothing else is to be done: also on a server whose observation failed, which may have begun to before.
-    pub(super) async fn end(&self, observed: &ResultsByServer<Observation>, within: Duration) {
-        self.renewing.end();
-        let began = |outcome: &Result<Observation, ServerStepError>| match outcome {
-            Ok(seen) => seen.listening.is_some(),
+    pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, within: Duration) {
+        self.listener_renewals.stop_all();
+        let began = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
+            Ok(seen) => seen.preflight_listener.is_some(),
             Err(ServerStepError::ScriptFailed(_)) => true,
             Err(ServerStepError::SshConnection(_)) => false,
         };
@@ -297,13 +301,13 @@ impl<'a> Preflight<'a> {
             .iter()
             .filter(|(name, _)| self.listening_servers.contains(*name) && observed.get(*name).is_some_and(began));
         let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
-        let script = self.ending(Script::new("ending the preflight"));
+        let script = self.add_stop_listener_steps(Script::new("ending the preflight"));
         let script = &script;
         // Where that fails it ends by itself.
         run_on_each_server(
             self.connections,
             &servers,
-            within.min(ENDING),
+            within.min(STOP_LISTENER_TIMEOUT),
             false,
             |_, host| async move { host.run_checked(script).await },
         )
@@ -311,20 +315,20 @@ impl<'a> Preflight<'a> {
     }
 
     /// Appends the end of what listens to a script.
-    pub(super) fn ending(&self, script: Script) -> Script {
+    pub(super) fn add_stop_listener_steps(&self, script: Script) -> Script {
         script
             .line(network::STOP_LISTENER_SCRIPT)
-            .line(end(self.topology.cluster_name()))
+            .line(stop_listener_command(self.topology.cluster_name()))
     }
 }
 
 /// The unit that answers.
-fn unit(cluster: &ClusterName) -> String {
+fn listener_unit_name(cluster: &ClusterName) -> String {
     format!("preflight-etcd-{cluster}.service")
 }
 
-fn end(cluster: &ClusterName) -> String {
-    format!("end_preflight {}", unit(cluster))
+fn stop_listener_command(cluster: &ClusterName) -> String {
+    format!("end_preflight {}", listener_unit_name(cluster))
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use super::cleanup::{Before, Previous};
-use super::observation::Observation;
+use super::cleanup::{ClusterCleanup, PriorCluster};
+use super::observation::ServerObservation;
 use super::preflight::Preflight;
-use super::restoring::Restoring;
-use super::servers::{has_log, observe_and_borrow, prepare};
+use super::restore::BootstrapSnapshot;
+use super::servers::{has_wal, observe_and_borrow_certificate, write_view_and_permit};
 use crate::config::distribution::Distribution as Program;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
@@ -45,28 +45,28 @@ pub(crate) struct ClusterBackend<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// The cluster as its state has it.
-    previous: Option<Previous<'a>>,
+    prior_cleanup: Option<ClusterCleanup<'a>>,
     /// The servers that come, or are at another place now.
-    fresh: BTreeSet<String>,
+    new_or_moved_servers: BTreeSet<String>,
     /// Those whose members are to listen for peers at another port.
-    moved: BTreeSet<String>,
+    servers_with_new_peer_port: BTreeSet<String>,
     preflight: Preflight<'a>,
-    linking: LinkReconciler<'a>,
+    link_reconciler: LinkReconciler<'a>,
     /// The links that did not come up, once all were made.
-    down: OnceLock<Vec<FailedLink>>,
+    failed_links: OnceLock<Vec<FailedLink>>,
     /// The certificates that servers lent when they were last observed.
-    lent: Mutex<Vec<BorrowedCertificate>>,
-    within: Duration,
+    borrowed_certificates: Mutex<Vec<BorrowedCertificate>>,
+    connect_timeout: Duration,
 }
 
 pub(crate) struct FleetObservations {
-    staying: ResultsByServer<Observation>,
-    leaving: ResultsByServer<Observation>,
+    desired_servers: ResultsByServer<ServerObservation>,
+    removed_servers: ResultsByServer<ServerObservation>,
 }
 
-fn observed(servers: &ResultsByServer<Observation>) -> cluster::ObservationsByServer {
+fn to_decision_input(servers: &ResultsByServer<ServerObservation>) -> cluster::ObservationsByServer {
     let seen = servers.iter().map(|(name, outcome)| {
-        let seen = outcome.as_ref().map(Observation::observed);
+        let seen = outcome.as_ref().map(ServerObservation::to_decision_input);
         (name.clone(), seen.map_err(ToString::to_string))
     });
     seen.collect()
@@ -81,25 +81,25 @@ impl<'a> ClusterBackend<'a> {
     pub(crate) fn new(
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
-        previous: Option<Previous<'a>>,
-        (fresh, moved): (BTreeSet<String>, BTreeSet<String>),
+        prior_cleanup: Option<ClusterCleanup<'a>>,
+        (new_or_moved_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
         timeout: Duration,
         nonce: String,
     ) -> Self {
-        let before = previous
+        let before = prior_cleanup
             .as_ref()
-            .map(|previous| servers_with_links(&previous.before.topology));
-        let kept = previous.as_ref().map(|previous| {
+            .map(|prior_cleanup| servers_with_links(&prior_cleanup.prior.topology));
+        let kept = prior_cleanup.as_ref().map(|prior_cleanup| {
             crate::fleet::links::ssh_access::links_needed_for_cleanup(
                 connections,
-                &previous.before.cluster,
-                &previous.before.topology,
+                &prior_cleanup.prior.cluster,
+                &prior_cleanup.prior.topology,
                 LinkTraffic::EtcdPeers,
                 cluster,
             )
         });
         Self {
-            linking: LinkReconciler {
+            link_reconciler: LinkReconciler {
                 links_of_leaving_servers: kept.unwrap_or_default(),
                 connections,
                 cluster,
@@ -109,44 +109,55 @@ impl<'a> ClusterBackend<'a> {
                 previously_linked_servers: before.unwrap_or_default(),
                 timeout,
             },
-            down: OnceLock::new(),
-            lent: Mutex::default(),
-            preflight: Preflight::new(connections, cluster, topology, fresh.clone(), moved.clone(), nonce),
+            failed_links: OnceLock::new(),
+            borrowed_certificates: Mutex::default(),
+            preflight: Preflight::new(
+                connections,
+                cluster,
+                topology,
+                new_or_moved_servers.clone(),
+                servers_with_new_peer_port.clone(),
+                nonce,
+            ),
             connections,
             cluster,
             topology,
-            previous,
-            fresh,
-            moved,
-            within: timeout,
+            prior_cleanup,
+            new_or_moved_servers,
+            servers_with_new_peer_port,
+            connect_timeout: timeout,
         }
     }
 
     /// The change for the loop.
-    pub(crate) fn change(&self, is_recovering: bool) -> ClusterChange {
-        let prior_state = self.before().map(|prior_state| cluster::PriorClusterState {
+    pub(crate) fn cluster_change(&self, is_recovering: bool) -> ClusterChange {
+        let prior_state = self.prior_cluster().map(|prior_state| cluster::PriorClusterState {
             servers: prior_state.cluster.servers.keys().cloned().collect(),
             initial_members: prior_state.cluster.initial_members(),
-            needs_new_permits: prior_state.phase == BootstrapPhase::NeedsNewPermits,
+            needs_new_permits: prior_state.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
             is_recovering,
         });
         ClusterChange {
             readdressed_k3s_servers: BTreeSet::new(),
             kind: ClusterKind::Etcd,
             token: self.cluster.token().to_owned(),
-            servers: server_location::located_servers(self.topology, |name| self.fresh.contains(name), |_| None),
+            servers: server_location::located_servers(
+                self.topology,
+                |name| self.new_or_moved_servers.contains(name),
+                |_| None,
+            ),
             prior_state,
-            new_or_moved_servers: self.fresh.clone(),
-            servers_with_new_peer_port: self.moved.clone(),
-            changes_peer_addresses: !self.routes().is_empty(),
-            servers_with_new_ssh_address: (self.before().iter())
+            new_or_moved_servers: self.new_or_moved_servers.clone(),
+            servers_with_new_peer_port: self.servers_with_new_peer_port.clone(),
+            changes_peer_addresses: !self.changed_routes().is_empty(),
+            servers_with_new_ssh_address: (self.prior_cluster().iter())
                 .flat_map(|prior_state| servers_with_new_ssh_route(&prior_state.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
 
-    fn routes(&self) -> Vec<ChangedRoute> {
-        let before = self.before().into_iter();
+    fn changed_routes(&self) -> Vec<ChangedRoute> {
+        let before = self.prior_cluster().into_iter();
         before
             .flat_map(|before| routes::changed_routes(&before.topology, self.topology))
             .collect()
@@ -154,7 +165,7 @@ impl<'a> ClusterBackend<'a> {
 
     /// `None` without TLS.
     fn member_identifier(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentifier<'a>> {
-        let authorities = self.before()?.cluster.certificate_authorities.as_ref()?;
+        let authorities = self.prior_cluster()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
         let reached = staying.iter().filter_map(|(name, seen)| {
@@ -177,47 +188,47 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// Tries out the servers that come, and leaves nothing there. For a change that begins with something that can't be taken back.
-    pub(crate) async fn try_out(&self) -> PreflightReport {
+    pub(crate) async fn preflight_new_servers(&self) -> PreflightReport {
         let look = Backend::observe(self, &BTreeSet::new()).await;
-        let findings = Backend::preflight(self, &look, &self.fresh).await;
+        let findings = Backend::preflight(self, &look, &self.new_or_moved_servers).await;
         self.stop_preflight_listeners(&look).await;
         evaluate_checks(&findings)
     }
 
-    pub(crate) fn before(&self) -> Option<&'a Before> {
-        self.previous.as_ref().map(|previous| previous.before)
+    pub(crate) fn prior_cluster(&self) -> Option<&'a PriorCluster> {
+        self.prior_cleanup.as_ref().map(|previous| previous.prior)
     }
 
     /// These servers as the state has them.
-    fn old_servers(&self, names: &BTreeSet<String>) -> BTreeMap<String, ServerModel> {
-        let servers = self.before().map(|before| before.cluster.servers.clone());
+    fn prior_server_models(&self, names: &BTreeSet<String>) -> BTreeMap<String, ServerModel> {
+        let servers = self.prior_cluster().map(|before| before.cluster.servers.clone());
         let mut servers = servers.unwrap_or_default();
         servers.retain(|name, _| names.contains(name));
         servers
     }
 
     /// Makes the links, once for a change.
-    async fn link(&self) -> &[FailedLink] {
-        if self.down.get().is_none() {
-            let down = self.linking.reconcile().await;
-            let _ = self.down.set(down);
+    async fn create_links_once(&self) -> &[FailedLink] {
+        if self.failed_links.get().is_none() {
+            let down = self.link_reconciler.reconcile().await;
+            let _ = self.failed_links.set(down);
         }
-        self.down.get().map_or(&[], Vec::as_slice)
+        self.failed_links.get().map_or(&[], Vec::as_slice)
     }
 
     /// Ends the links of the servers that have left. `remaining` are those that have not.
-    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
-        self.linking.close_links_of_removed_servers(remaining).await;
+    pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
+        self.link_reconciler.close_links_of_removed_servers(remaining).await;
     }
 
     /// Puts the links back as they were.
-    async fn unlink(&self) {
-        if self.down.get().is_none() {
+    async fn restore_prior_links(&self) {
+        if self.failed_links.get().is_none() {
             return;
         }
-        let before = self.before();
+        let before = self.prior_cluster();
         let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
-        self.linking.remove_from_servers(|name| !stays(name)).await;
+        self.link_reconciler.remove_from_servers(|name| !stays(name)).await;
         if let Some(before) = before {
             let previous = LinkReconciler {
                 cluster: &before.cluster,
@@ -225,7 +236,7 @@ impl<'a> ClusterBackend<'a> {
                 key_rotation: ca_rotation(&before.cluster),
                 previously_linked_servers: servers_with_links(self.topology),
                 links_of_leaving_servers: BTreeMap::new(),
-                ..self.linking
+                ..self.link_reconciler
             };
             previous.reconcile().await;
         }
@@ -236,14 +247,20 @@ impl<'a> ClusterBackend<'a> {
         servers: &BTreeMap<String, ServerModel>,
         preflight: Option<&Preflight<'_>>,
         borrow: bool,
-    ) -> ResultsByServer<Observation> {
+    ) -> ResultsByServer<ServerObservation> {
         let topology = self.topology;
-        let observed = run_on_each_server(self.connections, servers, self.within, false, |name, host| async move {
-            if let Some(preflight) = preflight {
-                preflight.keep_listening(&host, name);
-            }
-            observe_and_borrow(&host, topology, name, preflight, borrow).await
-        });
+        let observed = run_on_each_server(
+            self.connections,
+            servers,
+            self.connect_timeout,
+            false,
+            |name, host| async move {
+                if let Some(preflight) = preflight {
+                    preflight.keep_listener_alive(&host, name);
+                }
+                observe_and_borrow_certificate(&host, topology, name, preflight, borrow).await
+            },
+        );
         observed.await
     }
 }
@@ -251,7 +268,7 @@ impl<'a> ClusterBackend<'a> {
 #[async_trait]
 impl CleanupBackend for ClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        match &self.previous {
+        match &self.prior_cleanup {
             Some(previous) => previous.is_bootstrapped().await,
             None => Some(false),
         }
@@ -262,7 +279,7 @@ impl CleanupBackend for ClusterBackend<'_> {
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        match &self.previous {
+        match &self.prior_cleanup {
             Some(previous) => previous.clean_up(servers, members).await,
             None => BTreeMap::new(),
         }
@@ -276,8 +293,14 @@ impl EtcdAdmin for ClusterBackend<'_> {
     type Error = String;
 
     async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
-        let Some(before) = self.before() else { return Ok(None) };
-        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(before) = self.prior_cluster() else {
+            return Ok(None);
+        };
+        let lent = self
+            .borrowed_certificates
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let borrow = |lent: Option<BorrowedCertificate>| {
             EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, lent)
         };
@@ -301,31 +324,37 @@ impl EtcdAdmin for ClusterBackend<'_> {
 #[async_trait]
 impl Backend for ClusterBackend<'_> {
     type Observations = FleetObservations;
-    type Snapshot = Restoring;
+    type Snapshot = BootstrapSnapshot;
 
-    async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
-        Restoring::read(&self.connections.snapshot_stores(), self.cluster).await
+    async fn read_snapshot(&self) -> Result<Option<BootstrapSnapshot>, String> {
+        BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster).await
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> FleetObservations {
-        let leaving = self.old_servers(leave);
+        let removed_servers = self.prior_server_models(leave);
         let borrow = !leave.is_empty();
-        let (mut staying, leaving) = tokio::join!(
+        let (mut desired_servers, removed_servers) = tokio::join!(
             self.observe_servers(&self.cluster.servers, Some(&self.preflight), borrow),
-            self.observe_servers(&leaving, None, borrow)
+            self.observe_servers(&removed_servers, None, borrow)
         );
-        self.preflight.forget(&mut staying);
-        let observed = staying.values().chain(leaving.values()).flatten();
-        let lent = observed.filter_map(|seen| seen.lent.clone()).collect();
-        *self.lent.lock().unwrap_or_else(PoisonError::into_inner) = lent;
-        FleetObservations { staying, leaving }
+        self.preflight.drop_disabled_port_findings(&mut desired_servers);
+        let observed = desired_servers.values().chain(removed_servers.values()).flatten();
+        let lent = observed.filter_map(|seen| seen.borrowed_certificate.clone()).collect();
+        *self
+            .borrowed_certificates
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = lent;
+        FleetObservations {
+            desired_servers,
+            removed_servers,
+        }
     }
 
     fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
         ObservedFleet {
             k3s_servers: BTreeMap::new(),
-            desired_servers: observed(&look.staying),
-            removed_servers: observed(&look.leaving),
+            desired_servers: to_decision_input(&look.desired_servers),
+            removed_servers: to_decision_input(&look.removed_servers),
         }
     }
 
@@ -335,105 +364,133 @@ impl Backend for ClusterBackend<'_> {
         staying: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         match self.member_identifier(staying) {
-            Some(answering) => answering.find_misdirected_addresses(&self.fresh).await,
+            Some(answering) => answering.find_misdirected_addresses(&self.new_or_moved_servers).await,
             None => BTreeMap::new(),
         }
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
-        let mut old = self.observe_servers(&self.old_servers(names), None, false).await;
+        let mut old = self
+            .observe_servers(&self.prior_server_models(names), None, false)
+            .await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
         let (mut new, old_data) = (self.cluster.servers.clone(), &old);
         new.retain(|name, _| names.contains(name));
-        let has_data = run_on_each_server(self.connections, &new, self.within, false, |name, host| async move {
-            match old_data
-                .get(name)
-                .and_then(|seen| seen.as_ref().ok()?.holding.member_data_dir.as_ref())
-            {
-                Some(data) => has_log(&host, data).await,
-                None => Ok(false),
-            }
-        });
+        let has_data = run_on_each_server(
+            self.connections,
+            &new,
+            self.connect_timeout,
+            false,
+            |name, host| async move {
+                match old_data
+                    .get(name)
+                    .and_then(|seen| seen.as_ref().ok()?.contents.member_data_dir.as_ref())
+                {
+                    Some(data) => has_wal(&host, data).await,
+                    None => Ok(false),
+                }
+            },
+        );
         let has_data = has_data.await;
         old.retain(|name, _| !matches!(has_data.get(name), Some(Ok(true))));
-        observed(&old)
+        to_decision_input(&old)
     }
 
     async fn probe_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
         if !self.cluster.preflight.clone().unwrap_or_default().tests_peer_ports() {
             return Vec::new();
         }
-        let mut routes = self.routes();
+        let mut routes = self.changed_routes();
         routes.retain(|route| {
-            !empty.contains(&route.from) && !empty.contains(&route.to) && !self.moved.contains(&route.to)
+            !empty.contains(&route.from)
+                && !empty.contains(&route.to)
+                && !self.servers_with_new_peer_port.contains(&route.to)
         });
-        let staying = observed(&look.staying);
+        let staying = to_decision_input(&look.desired_servers);
         let new_paths = NewPathTester {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology: self.topology,
             interface_addresses: cluster::interface_addresses(&staying),
             member_identifier: self.member_identifier(&staying),
-            timeout: self.within,
+            timeout: self.connect_timeout,
         };
         let mut paths = new_paths.test_routes(&routes).await;
         // Making the new links ends the old ones, so that comes last.
         if paths.iter().any(|path| path.pair.uses_ssh_link) && !rerouting::report_failed_paths(&paths).has_errors() {
-            links::mark_pairs_with_failed_links(self.link().await, paths.iter_mut().map(|path| &mut path.pair));
+            links::mark_pairs_with_failed_links(
+                self.create_links_once().await,
+                paths.iter_mut().map(|path| &mut path.pair),
+            );
         }
         paths
     }
 
     async fn preflight(&self, look: &FleetObservations, fresh: &BTreeSet<String>) -> PreflightMeasurements {
         let started = Instant::now();
-        let down = self.link().await;
-        let findings = self.preflight.run(&look.staying, fresh, down, self.within).await;
+        let down = self.create_links_once().await;
+        let findings = self
+            .preflight
+            .dial_and_measure(&look.desired_servers, fresh, down, self.connect_timeout)
+            .await;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(millis, servers = self.cluster.servers.len(), "preflight");
         findings
     }
 
     async fn stop_preflight_listeners(&self, look: &FleetObservations) {
-        tokio::join!(self.preflight.end(&look.staying, self.within), self.unlink());
+        tokio::join!(
+            self.preflight
+                .stop_listeners(&look.desired_servers, self.connect_timeout),
+            self.restore_prior_links()
+        );
     }
 
-    async fn upload_snapshot(&self, snapshot: &Restoring) -> BTreeMap<String, String> {
+    async fn upload_snapshot(&self, snapshot: &BootstrapSnapshot) -> BTreeMap<String, String> {
         snapshot
-            .upload_to_all_servers(self.connections, self.cluster, self.within)
+            .upload_to_all_servers(self.connections, self.cluster, self.connect_timeout)
             .await
     }
 
     async fn write_views_and_permits(
         &self,
         look: Option<&FleetObservations>,
-        permit: Option<BootstrapPermit<'_, Restoring>>,
+        permit: Option<BootstrapPermit<'_, BootstrapSnapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let (cluster, topology) = (self.cluster, self.topology);
         let preflight = look.map(|_| &self.preflight);
         let order = permit
             .as_ref()
-            .and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
+            .and_then(|permit| Some(permit.snapshot?.restore_instructions(cluster, topology)));
         let permit = permit.map(|permit| BootstrapPermit {
             initial_members: permit.initial_members,
             snapshot: order.as_ref(),
         });
-        let down = self.link().await;
+        let down = self.create_links_once().await;
         // A new bootstrap and a recovery make a new member list.
         let kept = &match self
-            .before()
+            .prior_cluster()
             .filter(|before| permit.is_none() && before.cluster.token() == cluster.token())
         {
-            Some(before) => super::strangers::lines(self.connections, (cluster, topology), before, self.within).await,
+            Some(before) => {
+                super::unknown_hosts_entries::hosts_lines_to_keep(
+                    self.connections,
+                    (cluster, topology),
+                    before,
+                    self.connect_timeout,
+                )
+                .await
+            }
             None => BTreeMap::new(),
         };
         let written = run_on_each_server(
             self.connections,
             &cluster.servers,
-            self.within,
+            self.connect_timeout,
             false,
             |name, host| async move {
                 let kept = kept.get(name).map_or(&[][..], Vec::as_slice);
-                prepare(&host, topology, name, cluster.token(), permit, preflight, kept).await
+                write_view_and_permit(&host, topology, name, cluster.token(), permit, preflight, kept).await
             },
         );
         let mut written = with_classified_failures(written.await);

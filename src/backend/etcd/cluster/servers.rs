@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use super::observation::{Observation, unexpired_ca_digests};
+use super::observation::{ServerObservation, unexpired_ca_digests};
 use super::preflight::Preflight;
 use crate::ambient::clock;
-use crate::backend::etcd::member::parts::with_removal;
+use crate::backend::etcd::member::parts::add_removal_functions;
 use crate::core::membership::bootstrap::{ObservedServer, ServerContents};
 use crate::core::membership::preflight::{network, parse_probe_results};
 use crate::core::reconcile::cleanup::{CleanupReport, LeftoverMemberPolicy};
@@ -30,7 +30,7 @@ use crate::host::{
     ClockOffset, Fragment, Host, MOUNT_FUNCTIONS, Output, RunError, Script, ServiceState, missing_mount, remote_text,
 };
 
-const OBSERVE: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
@@ -43,7 +43,7 @@ const OBSERVE: Fragment = Fragment::commands(
     ],
 );
 /// Creates `$directory`, the cluster's in `/etc/etcd`.
-pub(super) const MAKE_DIRECTORY: &str =
+pub(super) const CREATE_CLUSTER_DIR_SCRIPT: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
 const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::commands(
     include_str!("not_founded.sh"),
@@ -70,26 +70,26 @@ pub(crate) async fn observe(
     topology: &Topology,
     server: &str,
     preflight: Option<&Preflight<'_>>,
-) -> Result<Observation, RunError> {
-    observe_and_borrow(host, topology, server, preflight, false).await
+) -> Result<ServerObservation, RunError> {
+    observe_and_borrow_certificate(host, topology, server, preflight, false).await
 }
 
 /// The same, and lends the certificate with which the members can be talked to.
 ///
 /// # Errors
 /// If the script can't run.
-pub(super) async fn observe_and_borrow(
+pub(super) async fn observe_and_borrow_certificate(
     host: &Host,
     topology: &Topology,
     server: &str,
     preflight: Option<&Preflight<'_>>,
     borrow: bool,
-) -> Result<Observation, RunError> {
+) -> Result<ServerObservation, RunError> {
     let ports = topology
         .find_server(server)
         .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
         .unwrap_or_default();
-    observe_with(host, topology, server, preflight, borrow, ports).await
+    run_observe_script(host, topology, server, preflight, borrow, ports).await
 }
 
 /// The same for a founded cluster, without the search for the processes on its ports. Only a founding depends on those.
@@ -97,30 +97,30 @@ pub(super) async fn observe_bootstrapped(
     host: &Host,
     topology: &Topology,
     server: &str,
-) -> Result<Observation, RunError> {
-    observe_with(host, topology, server, None, true, String::new()).await
+) -> Result<ServerObservation, RunError> {
+    run_observe_script(host, topology, server, None, true, String::new()).await
 }
 
-async fn observe_with(
+async fn run_observe_script(
     host: &Host,
     topology: &Topology,
     server: &str,
     preflight: Option<&Preflight<'_>>,
     borrow: bool,
     ports: String,
-) -> Result<Observation, RunError> {
+) -> Result<ServerObservation, RunError> {
     let cluster = topology.cluster_name();
     let mut script = Script::new("observing the server");
     if let Some(preflight) = preflight {
         // A listener from an earlier preflight may still hold the port.
-        script = preflight.ending(script);
+        script = preflight.add_stop_listener_steps(script);
     }
     script = script.set("cluster", cluster.as_str()).set("ports", ports);
     script = hosts_file::with_block_marks(script, cluster)
-        .include(OBSERVE)
+        .include(OBSERVE_SCRIPT)
         .line(hosts_file::REPORT_BLOCK_SCRIPT)
         .line(server_location::IDENTIFY_MACHINE_SCRIPT);
-    let units = finding(topology, server);
+    let units = connectivity_units(topology, server);
     if !units.is_empty() {
         script = script
             .set("units", units.join(" "))
@@ -133,16 +133,16 @@ async fn observe_with(
             script.line("tell_file peer-ca \"$etc/pki/peer-ca.crt\"; tell_file client-ca \"$etc/pki/client-ca.crt\"");
     }
     if let Some(preflight) = preflight {
-        script = preflight.begin(script, server);
+        script = preflight.add_start_steps(script, server);
     }
     let output = host
         .run_checked(&script.line("tell date_last \"$(date +%s.%N)\""))
         .await?;
-    Ok(observation(&output, topology, clock::system_time()))
+    Ok(parse_observation(&output, topology, clock::system_time()))
 }
 
 /// The services by which a server's member finds others, beside its hosts file.
-fn finding(topology: &Topology, server: &str) -> Vec<String> {
+fn connectivity_units(topology: &Topology, server: &str) -> Vec<String> {
     let mut units = links::unit_names_for_server(topology, LinkTraffic::EtcdPeers, server);
     if look_up::is_needed_on(topology, server) {
         units.push(look_up::timer_name(topology.cluster_name()));
@@ -150,20 +150,20 @@ fn finding(topology: &Topology, server: &str) -> Vec<String> {
     units
 }
 
-fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Observation {
+fn parse_observation(output: &Output, topology: &Topology, received: SystemTime) -> ServerObservation {
     let names = topology.servers_by_stable_name();
-    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
+    let mut peer_addresses: BTreeMap<String, String> = BTreeMap::new();
     for line in hosts_file::BlockEntry::parse_all(output) {
         let address = line.configured_address();
         let server = names
             .get(line.member_host_name)
             .map_or(line.member_host_name, |server| server.as_str());
-        addresses
+        peer_addresses
             .entry(server.to_owned())
             .and_modify(|all| *all = format!("{all}, {address}"))
             .or_insert_with(|| address.to_owned());
     }
-    let holding = ServerContents {
+    let contents = ServerContents {
         cluster_token: output.value("token").map(str::to_owned),
         // Earlier versions of the provider did not write down for which peer URLs it is.
         has_bootstrap_permit: output.value("permit").is_some()
@@ -171,41 +171,41 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
                 .value("permit-peers")
                 .is_none_or(|peers| peers == topology.initial_cluster_with_names()),
         member_data_dir: output.value("data").map(str::to_owned),
-        initial_members: output.value("founding").map(names_in),
+        initial_members: output.value("founding").map(initial_cluster_names),
         has_bootstrapped_marker: output.value("founded").is_some(),
         ports_in_use: ports::parse_ports_in_use(output),
         unmounted_mount_point: missing_mount::parse(output),
         token_file_is_damaged: output.value("token-damaged").is_some(),
     };
     let machine = server_location::parse_machine_identity(output, |name| Some(remote_text::sanitize_name(name)));
-    let runs = ServiceState::main_unit(output).main_pid().is_some();
-    Observation {
-        holding,
-        aside: output.values("aside").map(str::to_owned).collect(),
-        runs,
-        adopting: output.value("adopting").is_some(),
-        clock: ClockOffset::from_two_readings(output, received),
-        listening: network::parse_listener_status(output),
-        checked: parse_probe_results(output),
+    let member_is_running = ServiceState::main_unit(output).main_pid().is_some();
+    ServerObservation {
+        contents,
+        moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
+        member_is_running,
+        adoption_is_unfinished: output.value("adopting").is_some(),
+        clock_offset: ClockOffset::from_two_readings(output, received),
+        preflight_listener: network::parse_listener_status(output),
+        preflight_measurements: parse_probe_results(output),
         machine,
-        lent: BorrowedCertificate::from_output(output),
-        addresses,
+        borrowed_certificate: BorrowedCertificate::from_output(output),
+        peer_addresses,
         trusted_ca_digests: ["peer-ca", "client-ca"]
             .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
-        keys_due: output.value("link-keys-due").is_some(),
-        stopped: output.values("stopped").map(remote_text::sanitize_name).collect(),
+        link_keys_need_rotation: output.value("link-keys-due").is_some(),
+        stopped_connectivity_units: output.values("stopped").map(remote_text::sanitize_name).collect(),
     }
 }
 
 /// The servers in the form that the decision on founding takes.
 pub(crate) fn bootstrap_decision_input(
-    observations: &ResultsByServer<Observation>,
+    observations: &ResultsByServer<ServerObservation>,
 ) -> BTreeMap<String, ObservedServer> {
     observations
         .iter()
         .map(|(name, outcome)| {
             let seen = match outcome {
-                Ok(observation) => ObservedServer::Reachable(observation.holding.clone()),
+                Ok(observation) => ObservedServer::Reachable(observation.contents.clone()),
                 Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
             (name.clone(), seen)
@@ -213,7 +213,7 @@ pub(crate) fn bootstrap_decision_input(
         .collect()
 }
 
-fn names_in(initial_cluster: &str) -> BTreeSet<String> {
+fn initial_cluster_names(initial_cluster: &str) -> BTreeSet<String> {
     let entries = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
     entries.map(|(name, _)| name.to_owned()).collect()
 }
@@ -222,7 +222,7 @@ fn names_in(initial_cluster: &str) -> BTreeSet<String> {
 ///
 /// # Errors
 /// If the script fails: the hosts file can't be edited, the disk is full, or another run has founded the cluster meanwhile.
-pub(super) async fn prepare(
+pub(super) async fn write_view_and_permit(
     host: &Host,
     topology: &Topology,
     server: &str,
@@ -236,22 +236,22 @@ pub(super) async fn prepare(
     let mut script = Script::new("writing the peers' addresses into /etc/hosts");
     if let Some(preflight) = preflight {
         // Before anything that may fail.
-        script = preflight.ending(script);
+        script = preflight.add_stop_listener_steps(script);
     }
     script = hosts_file::add_write_steps(script, topology, server, kept, |script| {
         script
             .set("directory", &directory)
             .set("data", format!("/var/lib/etcd/{cluster}"))
-            .line(MAKE_DIRECTORY)
+            .line(CREATE_CLUSTER_DIR_SCRIPT)
     });
     if let Some(BootstrapPermit { snapshot: order, .. }) = permit {
-        script = with_permit(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, order);
+        script = add_bootstrap_permit_steps(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, order);
     }
     host.run_checked(&script).await.map(drop)
 }
 
 /// Appends the steps that leave the permit to bootstrap, from a snapshot if there is an `order`. The script has `directory`.
-pub(super) fn with_permit(
+pub(super) fn add_bootstrap_permit_steps(
     script: Script,
     topology: &Topology,
     token: &str,
@@ -273,7 +273,7 @@ pub(super) fn with_permit(
 }
 
 /// For the script that clears a server.
-fn argument(members: LeftoverMemberPolicy) -> &'static str {
+fn policy_script_argument(members: LeftoverMemberPolicy) -> &'static str {
     match members {
         LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
         LeftoverMemberPolicy::RefuseIfRunning => "refuse-running",
@@ -299,15 +299,15 @@ pub(crate) async fn clean_up_server(
         .set("server", server);
     let script = hosts_file::with_block_marks(script, name)
         .set("stamp", file_name_timestamp())
-        .set("members", argument(members));
-    let script = with_removal(script, name)
+        .set("members", policy_script_argument(members));
+    let script = add_removal_functions(script, name)
         .line(hosts_file::REMOVE_BLOCK_FUNCTION)
         .include(CLEANUP_SCRIPT);
     Ok(cleanup_report::parse_cleanup_report(&host.run_checked(&script).await?))
 }
 
 /// Whether this data directory has a member's write-ahead log.
-pub(super) async fn has_log(host: &Host, data: &str) -> Result<bool, RunError> {
+pub(super) async fn has_wal(host: &Host, data: &str) -> Result<bool, RunError> {
     let script = Script::new("looking for the member's data")
         .set("data", data)
         .include(HAS_WAL_FUNCTION)
@@ -316,7 +316,7 @@ pub(super) async fn has_log(host: &Host, data: &str) -> Result<bool, RunError> {
 }
 
 /// The names of the clusters that have something on a server.
-pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
+pub(crate) async fn list_cluster_names(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
     let script = Script::new("looking for clusters")
         .timeout(within)
         .line(include_str!("clusters.sh"));
@@ -332,7 +332,7 @@ mod tests {
     use crate::host::{ANSWERS, test_shells};
 
     /// The member's user has made three links to data of others. A folder's name has a link's name as its first line.
-    const SERVER: &str = r#"
+    const SYMLINK_ATTACK_SCRIPT: &str = r#"
         cluster=of-a-test ports=
         mkdir -p data/member.before-1 others/main.removed-1 others/member.before-1
         ln -s ../others/main.removed-1 data/member.before-2
@@ -360,7 +360,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there");
             let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
-            let script = [ANSWERS, SERVER, &observe].concat();
+            let script = [ANSWERS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &script]);
             let output = command.current_dir(&root).env("LC_ALL", "C").output().expect("it runs");

@@ -22,19 +22,19 @@ use crate::fleet::servers::ports;
 use crate::host::{Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
 /// How long the survivor may take to read its log, and how long until its data is made again: it is read and written once.
-const REMAKE: Duration = Duration::from_secs(1800);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long it may take until it leads itself.
-const LEADS: Duration = Duration::from_secs(60);
+const LEADER_ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// From one look to the next.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a member may take to answer: without a quorum it may not answer at all.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP: Fragment = Fragment::commands(
+const REPLAY_LOG_SCRIPT: Fragment = Fragment::commands(
     include_str!("catch_up.sh"),
     &[PRIVILEGE_FUNCTIONS, ports::REPORT_PORTS_FUNCTION],
 );
-const REMAKE_SCRIPT: Fragment = Fragment::commands(
+const REBUILD_DATA_SCRIPT: Fragment = Fragment::commands(
     include_str!("remake.sh"),
     &[
         PRIVILEGE_FUNCTIONS,
@@ -43,83 +43,89 @@ const REMAKE_SCRIPT: Fragment = Fragment::commands(
         RESTORE_DATA_FUNCTION,
     ],
 );
-const SURVIVOR: Fragment = Fragment::commands(
+const SURVIVOR_SETUP_SCRIPT: Fragment = Fragment::commands(
     include_str!("survivor.sh"),
     &[READ_CONFIG_FUNCTIONS, RESTORED_FOR_FUNCTIONS],
 );
 
-pub(crate) struct Recovering<'a> {
+pub(crate) struct RecoveryBackend<'a> {
     pub connections: &'a Connections,
     /// The cluster as it was.
-    pub before: &'a ClusterModel,
+    pub prior_cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// What earlier runs have noted of it.
-    pub known: &'a ClusterPrivateState,
+    pub private_state: &'a ClusterPrivateState,
     /// How long a server may take to be reached.
-    pub within: Duration,
+    pub connect_timeout: Duration,
     /// Set if the survivor's etcd can't raise the revision.
-    pub not_bumped: std::sync::OnceLock<()>,
+    pub revision_was_not_bumped: std::sync::OnceLock<()>,
 }
 
 /// The survivor's process that has read its log.
-pub(crate) struct Reader {
+pub(crate) struct LogReplayProcess {
     host: Host,
-    process: String,
+    pid: String,
 }
 
-pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &RecoveryRequest) -> Result<Reader, String> {
+pub(super) async fn replay_log(
+    recovering: &RecoveryBackend<'_>,
+    wanted: &RecoveryRequest,
+) -> Result<LogReplayProcess, String> {
     let name = &wanted.survivor;
     let host = recovering.connect(name).await?;
     let script = recovering
-        .on_data("replaying the survivor's raft log", &wanted.new_token)
-        .include(CATCH_UP);
+        .data_rebuild_script("replaying the survivor's raft log", &wanted.new_token)
+        .include(REPLAY_LOG_SCRIPT);
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    caught_up(recovering, &host, name, &output).await?;
-    let process = output.value("process").unwrap_or_default().to_owned();
-    Ok(Reader { host, process })
+    wait_until_log_is_applied(recovering, &host, name, &output).await?;
+    let pid = output.value("process").unwrap_or_default().to_owned();
+    Ok(LogReplayProcess { host, pid })
 }
 
-pub(super) async fn remake(
-    recovering: &Recovering<'_>,
+pub(super) async fn rebuild_data(
+    recovering: &RecoveryBackend<'_>,
     wanted: &RecoveryRequest,
-    Reader { host, process }: Reader,
+    LogReplayProcess { host, pid }: LogReplayProcess,
 ) -> Result<(), String> {
-    let token = root_only_file(format!("/etc/etcd/{}/token", recovering.before.name), &wanted.new_token);
-    let script = recovering.on_data(
+    let token = root_only_file(
+        format!("/etc/etcd/{}/token", recovering.prior_cluster.name),
+        &wanted.new_token,
+    );
+    let script = recovering.data_rebuild_script(
         "turning the survivor's data into a single-member cluster",
         &wanted.new_token,
     );
     // The survivor may be behind the lost members, so its revision is raised far past theirs.
     let script = recovering
-        .alone(script, &wanted.survivor, REVISION_BUMP.unsigned_abs())?
+        .set_single_member_variables(script, &wanted.survivor, REVISION_BUMP.unsigned_abs())?
         .set("stamp", file_name_timestamp())
-        .set("process", process)
-        .include(REMAKE_SCRIPT)
+        .set("process", pid)
+        .include(REBUILD_DATA_SCRIPT)
         .write_file(&token)
         .line(include_str!("go_on.sh"));
-    recovering.note_bump(&host.run_checked(&script).await.map_err(|error| error.to_string())?);
+    recovering.record_skipped_revision_bump(&host.run_checked(&script).await.map_err(|error| error.to_string())?);
     Ok(())
 }
 
-impl Recovering<'_> {
+impl RecoveryBackend<'_> {
     pub(super) async fn connect(&self, server: &str) -> Result<Host, String> {
-        let model = self.before.server(server).map_err(|error| error.to_string())?;
-        let host = self.connections.connect(model, self.within, false).await;
+        let model = self.prior_cluster.server(server).map_err(|error| error.to_string())?;
+        let host = self.connections.connect(model, self.connect_timeout, false).await;
         host.map_err(|error| error.to_string())
     }
 
     /// Begins a script that makes a member's data for the cluster with this token.
-    pub(super) fn on_data(&self, title: &str, token: &str) -> Script {
+    pub(super) fn data_rebuild_script(&self, title: &str, token: &str) -> Script {
         Script::new(title)
-            .extend_timeout(REMAKE)
-            .set("cluster", &self.before.name)
+            .extend_timeout(REBUILD_TIMEOUT)
+            .set("cluster", &self.prior_cluster.name)
             .set("token", token)
             .include(binary::BINARY_VERSION_FUNCTIONS)
-            .include(SURVIVOR)
+            .include(SURVIVOR_SETUP_SCRIPT)
     }
 
     /// Sets what `restore_data` needs for a cluster of this server's member alone.
-    pub(super) fn alone(&self, script: Script, name: &str, bump: u64) -> Result<Script, String> {
+    pub(super) fn set_single_member_variables(&self, script: Script, name: &str, bump: u64) -> Result<Script, String> {
         let (server, _) = self.topology.find_server(name).map_err(|error| error.to_string())?;
         let url = self.topology.peer_url(server).map_err(|error| error.to_string())?;
         Ok(script
@@ -129,15 +135,20 @@ impl Recovering<'_> {
             .set("bump", bump.to_string()))
     }
 
-    pub(super) fn note_bump(&self, output: &Output) {
+    pub(super) fn record_skipped_revision_bump(&self, output: &Output) {
         if output.value("not-bumped").is_some() {
-            self.not_bumped.get_or_init(|| ());
+            self.revision_was_not_bumped.get_or_init(|| ());
         }
     }
 }
 
 /// Waits until the member has everything in its database that its log says is committed.
-async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output: &Output) -> Result<(), String> {
+async fn wait_until_log_is_applied(
+    recovering: &RecoveryBackend<'_>,
+    host: &Host,
+    name: &str,
+    output: &Output,
+) -> Result<(), String> {
     let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
     let (Some(committed_index), Some(snapshot_index), Some(port)) =
         (number("committed"), number("from"), number("port"))
@@ -168,20 +179,20 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
                 heard = Instant::now();
             }
             // It may look whether its data is whole before it listens.
-            Err(error) if heard.elapsed() > LEADS.max(recovering.within) => {
+            Err(error) if heard.elapsed() > LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout) => {
                 return Err(format!(
                     "its member was started to replay its write-ahead log, but does not respond: {error}"
                 ));
             }
             Err(_) => {}
         }
-        if began.elapsed() > REMAKE.max(recovering.within) {
+        if began.elapsed() > REBUILD_TIMEOUT.max(recovering.connect_timeout) {
             return Err(format!("its member is still replaying its write-ahead log: {log}"));
         }
         if !log.is_fully_applied() {
             recovering
                 .connections
-                .sleep_unless_stopped(PAUSE)
+                .sleep_unless_stopped(POLL_INTERVAL)
                 .await
                 .map_err(|error| error.to_string())?;
         }
@@ -191,11 +202,11 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
 }
 
 /// Waits until the first member of the new cluster has a leader.
-pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
-    let deadline = Instant::now() + LEADS.max(recovering.within);
+pub(super) async fn wait_for_leader(recovering: &RecoveryBackend<'_>, name: &str) -> Result<(), String> {
+    let deadline = Instant::now() + LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout);
     let etcd_client = client_with_borrowed_certificate(
         recovering.connections,
-        recovering.before,
+        recovering.prior_cluster,
         recovering.topology,
         QUERY_TIMEOUT * 2,
     )
@@ -222,7 +233,7 @@ pub(super) async fn has_leader(recovering: &Recovering<'_>, name: &str) -> Resul
         }
         recovering
             .connections
-            .sleep_unless_stopped(PAUSE)
+            .sleep_unless_stopped(POLL_INTERVAL)
             .await
             .map_err(|error| error.to_string())?;
     }

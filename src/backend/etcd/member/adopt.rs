@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
-use super::membership_changes::own_entry;
+use super::membership_changes::own_member_list_entry;
 use super::observation::ObservedMemberServer;
-use super::parts::old_service::DropIn;
-use crate::backend::etcd::member::PREPARE;
+use super::parts::old_service::BlockingDropIn;
+use crate::backend::etcd::member::CREATE_USER_AND_DIRS_SCRIPT;
 use crate::core::membership::member::{AdoptionStage, MemberRefusal, MemberServiceState};
 use crate::core::topology::{Address, DialResult};
 use crate::etcd::api::Member;
@@ -22,35 +22,38 @@ use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// Describes, for errors, the step that makes the member's name its peer URL.
-const RENAMING: &str = "changing the peer URL to the member's name";
+const PEER_URL_STEP_DESCRIPTION: &str = "changing the peer URL to the member's name";
 /// How long the other servers may take to dial the member by its name.
-const DIALLING: u64 = 5;
+const DIAL_TIMEOUT_SECS: u64 = 5;
 /// The exit status of `start.sh`.
-const NOT_STARTED: i32 = 3;
-const ADOPT: Fragment = Fragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
-const HAND_OVER: Fragment = Fragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const START_FAILED_EXIT_CODE: i32 = 3;
+const PREPARE_HANDOVER_SCRIPT: Fragment =
+    Fragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const HANDOVER_SCRIPT: Fragment =
+    Fragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
 impl MemberApply<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
-    pub(super) fn adoption(&self, seen: &ObservedMemberServer) -> Option<AdoptionStage> {
+    pub(super) fn adoption_stage(&self, seen: &ObservedMemberServer) -> Option<AdoptionStage> {
         self.member.cluster.adopted_from.as_ref()?;
-        if seen.adopting {
+        if seen.adoption_is_unfinished {
             return Some(match seen.service {
-                _ if seen.hand_over.is_reverting => AdoptionStage::RevertingToForeignService,
+                _ if seen.handover.is_reverting => AdoptionStage::RevertingToForeignService,
                 MemberServiceState::Running => AdoptionStage::UpdatingPeerUrl,
-                _ if seen.foreign_runs() => AdoptionStage::ForeignServiceRunning,
+                _ if seen.foreign_service_is_running() => AdoptionStage::ForeignServiceRunning,
                 _ => AdoptionStage::HandoverBegun,
             });
         }
-        if seen.token.is_some() {
+        if seen.cluster_token.is_some() {
             return None;
         }
         // A new server may have a service of that name which runs no member of the cluster.
-        if !self.existed {
-            return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(AdoptionStage::NotImported);
+        if !self.exists_in_state {
+            return (seen.foreign_service_is_running() && seen.port_in_use.is_some())
+                .then_some(AdoptionStage::NotImported);
         }
         seen.foreign_service.map(|foreign_service| {
-            if foreign_service.runs {
+            if foreign_service.is_running {
                 AdoptionStage::ForeignServiceRunning
             } else {
                 AdoptionStage::ForeignServiceStopped
@@ -59,53 +62,53 @@ impl MemberApply<'_> {
     }
 
     /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
-    pub(super) async fn adopt(
+    pub(super) async fn adopt_from_foreign_service(
         &self,
         host: &Host,
         survey: Option<&Survey>,
         seen: &ObservedMemberServer,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
-        let seen = &self.with_program(host, seen).await?;
+        let seen = &self.ensure_binaries_installed(host, seen).await?;
         let mut script = self
             .adoption_script("adopting the member from its previous service", &service)
-            .timeout(self.remaining())
+            .timeout(self.time_remaining())
             .set("pki", self.layout.pki_dir().as_str())
             .set("data", self.layout.data_dir().as_str())
-            .include(PREPARE);
+            .include(CREATE_USER_AND_DIRS_SCRIPT);
         // Once the old service is stopped, perhaps no member can answer.
-        let (hosts, old_data) = if self.adoption(seen) == Some(AdoptionStage::ForeignServiceRunning) {
-            let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
+        let (hosts, old_data) = if self.adoption_stage(seen) == Some(AdoptionStage::ForeignServiceRunning) {
+            let survey = survey.ok_or_else(|| self.refusal_error(MemberRefusal::NoQuorum))?;
             (
-                previous_hosts(survey),
-                Some(self.still_the_same(host, survey, &service).await?),
+                listed_peer_url_hosts(survey),
+                Some(self.check_adoptable_and_get_data_dir(host, survey, &service).await?),
             )
         } else {
-            self.fits_record(seen, &service)?;
-            (seen.hand_over.old_peer_hosts.clone(), None)
+            self.check_handover_settings_match(seen, &service)?;
+            (seen.handover.old_peer_hosts.clone(), None)
         };
-        let mut plan = self.plan_for(seen, &hosts)?;
+        let mut plan = self.plan_install_with_hosts(seen, &hosts)?;
         // Earlier providers recorded no hosts. Their certificates have them.
         if hosts.is_empty() && old_data.is_none() {
             plan.files.retain(|file| !self.layout.is_pki_file(&file.path));
         }
         script = self.add_config_check_steps(script, &plan, seen)?;
         for file in &plan.files {
-            script = file.put(script, self.layout);
+            script = file.add_write_steps(script, self.layout);
         }
         if let Some(data) = old_data {
-            script = self.with_marks(script, &service, &data, &hosts);
+            script = self.add_adoption_marker_steps(script, &service, &data, &hosts);
         }
-        script = script.include(ADOPT);
-        if let Some(drop_in) = DropIn::for_member(self.member) {
-            script = drop_in.put(script);
+        script = script.include(PREPARE_HANDOVER_SCRIPT);
+        if let Some(drop_in) = BlockingDropIn::for_member(self.member) {
+            script = drop_in.add_write_steps(script);
         }
         script = self
-            .keeping_names(script.include(HAND_OVER))
+            .add_hosts_watcher_steps(script.include(HANDOVER_SCRIPT))
             .set("pending", self.layout.restart_pending_marker().as_str())
             .set(
                 "verb",
-                if plan.has_other_configuration() {
+                if plan.changes_configuration() {
                     "restart"
                 } else {
                     "start"
@@ -114,13 +117,14 @@ impl MemberApply<'_> {
             .include(START_MEMBER_SCRIPT);
         let started = self.run_and_observe(host, script, seen).await;
         // A service that has exited or never ran is for the loop to decide on.
-        if let Err(MemberApplyError::Run(RunError::Failed {
-            exit_code: NOT_STARTED, ..
+        if let Err(MemberApplyError::ScriptFailed(RunError::Failed {
+            exit_code: START_FAILED_EXIT_CODE,
+            ..
         })) = &started
             && let Ok(now) = self.observe(host).await
-            && now.adopting
-            && !now.foreign_runs()
-            && (now.service != MemberServiceState::Running || now.ends_again)
+            && now.adoption_is_unfinished
+            && !now.foreign_service_is_running()
+            && (now.service != MemberServiceState::Running || now.is_crash_looping)
         {
             return Ok(now);
         }
@@ -135,20 +139,24 @@ impl MemberApply<'_> {
             .set("former", service)
             .set("note", self.layout.adopted_from_file().as_str())
             .set("adopting", self.layout.adopting_marker().as_str())
-            .set("way_back", self.way_back())
+            .set("way_back", self.revert_record_path())
     }
 
     /// With another minor version or data directory, the old service could not get its data back.
-    fn fits_record(&self, seen: &ObservedMemberServer, service: &str) -> Result<(), MemberApplyError> {
+    fn check_handover_settings_match(
+        &self,
+        seen: &ObservedMemberServer,
+        service: &str,
+    ) -> Result<(), MemberApplyError> {
         let (setting, value) = match (
-            seen.hand_over.old_minor_version.or(seen.last_minor()),
+            seen.handover.old_minor_version.or(seen.last_minor_version()),
             seen.configured_data_dir(),
         ) {
             (Some(minor), _) if minor != self.version.major_minor().1 => ("version", format!("a release of 3.{minor}")),
             (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
             _ => return Ok(()),
         };
-        Err(MemberApplyError::Adoption {
+        Err(MemberApplyError::AdoptionRefused {
             server: self.member.server.clone(),
             service: service.to_owned(),
             why: format!("the handover began with a different `{setting}`. Set it to {value}, and apply again"),
@@ -156,7 +164,7 @@ impl MemberApply<'_> {
         })
     }
 
-    fn with_marks(&self, script: Script, service: &str, data: &str, hosts: &[String]) -> Script {
+    fn add_adoption_marker_steps(&self, script: Script, service: &str, data: &str, hosts: &[String]) -> Script {
         let note = format!(
             "service={service}\ndata={data}\nadopted-data={}\nminor={}\nhosts={}",
             self.layout.data_dir(),
@@ -172,20 +180,25 @@ impl MemberApply<'_> {
     }
 
     /// The data directory of what runs, if that is the member which was imported and can still be adopted.
-    async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, MemberApplyError> {
-        let coded = |why: String, code: Option<&'static str>| MemberApplyError::Adoption {
+    async fn check_adoptable_and_get_data_dir(
+        &self,
+        host: &Host,
+        survey: &Survey,
+        service: &str,
+    ) -> Result<String, MemberApplyError> {
+        let coded = |why: String, code: Option<&'static str>| MemberApplyError::AdoptionRefused {
             server: self.member.server.clone(),
             service: service.to_owned(),
             why,
             code,
         };
         let refuse = |why: String| coded(why, None);
-        if survey.member_list.own_id != self.member.id() {
+        if survey.member_list.own_id != self.member.adopted_member_id() {
             let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
             return Err(refuse(format!(
                 "the running member has the ID {}, but the imported member has the ID {}. Import the member again",
                 id(survey.member_list.own_id),
-                id(self.member.id())
+                id(self.member.adopted_member_id())
             )));
         }
         let wanted = Some(self.layout.data_dir().as_str());
@@ -208,50 +221,53 @@ impl MemberApply<'_> {
     }
 
     /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
-    pub(super) async fn rename(&self, host: &Host, survey: &Survey) -> Result<bool, MemberApplyError> {
-        let (Some(own), url) = (own_entry(survey), self.own_peer_url()?) else {
+    pub(super) async fn set_stable_peer_url(&self, host: &Host, survey: &Survey) -> Result<bool, MemberApplyError> {
+        let (Some(own), url) = (own_member_list_entry(survey), self.own_peer_url()?) else {
             return Ok(false);
         };
         if own.peer_urls == [url.clone()] {
             return Ok(false);
         }
-        self.dialled_by_name(survey, own).await?;
-        self.close_way_back(host).await?;
-        self.update_urls(RENAMING, survey, own.id, &[url]).await?;
-        self.force_redial(survey, own).await;
+        self.check_peers_can_dial_by_name(survey, own).await?;
+        self.make_adoption_irreversible(host).await?;
+        self.update_peer_urls(PEER_URL_STEP_DESCRIPTION, survey, own.id, &[url])
+            .await?;
+        self.force_peers_to_redial(survey, own).await;
         Ok(true)
     }
 
     /// Restores the previous peer URLs, so peers that can't reach the member by name use its address.
-    pub(super) async fn undo_rename(&self, survey: &Survey) {
-        if let Some(own) = own_entry(survey)
-            && let Err(error) = self.update_urls(RENAMING, survey, own.id, &own.peer_urls).await
+    pub(super) async fn restore_peer_urls(&self, survey: &Survey) {
+        if let Some(own) = own_member_list_entry(survey)
+            && let Err(error) = self
+                .update_peer_urls(PEER_URL_STEP_DESCRIPTION, survey, own.id, &own.peer_urls)
+                .await
         {
             tracing::debug!(%error, "the member keeps its name as its peer URL");
         }
     }
 
     /// Notes on the server that the member was adopted.
-    pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
+    pub(super) async fn finish_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting_marker().as_str())
-            .set("way_back", self.way_back())
+            .set("way_back", self.revert_record_path())
             .line("remove_files \"$way_back\" \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)
     }
 
-    fn refused(&self, refusal: MemberRefusal) -> MemberApplyError {
+    fn refusal_error(&self, refusal: MemberRefusal) -> MemberApplyError {
         MemberApplyError::Refused {
             server: self.member.server.clone(),
             refusal,
-            down: Vec::new(),
+            members_down: Vec::new(),
         }
     }
 
     /// Sees on every server with a member that the name is in its hosts file for as long as etcd may not look there again, and leads to
     /// the member.
-    async fn dialled_by_name(&self, survey: &Survey, own: &Member) -> Result<(), MemberApplyError> {
-        let refuse = |why: Vec<String>| MemberApplyError::Rename {
+    async fn check_peers_can_dial_by_name(&self, survey: &Survey, own: &Member) -> Result<(), MemberApplyError> {
+        let refuse = |why: Vec<String>| MemberApplyError::StablePeerUrlNotSet {
             server: self.member.server.clone(),
             url: own.peer_urls.join(","),
             why: why.join("; "),
@@ -274,7 +290,7 @@ impl MemberApply<'_> {
                     .set("name", stable)
                     .line(REPORT_AGE_SCRIPT).include(PRIVILEGE_FUNCTIONS)
                     .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");
-                let script = dialing::add_dial_steps(script, targets.as_slice(), DIALLING, 1);
+                let script = dialing::add_dial_steps(script, targets.as_slice(), DIAL_TIMEOUT_SECS, 1);
                 let output = host.run_checked(&script).await?;
                 let mut wrong = Vec::new();
                 let changes = targets.as_ref().is_some_and(|target| target.address.dns_name().is_some());
@@ -285,7 +301,7 @@ impl MemberApply<'_> {
                         "on {server} the name {stable} resolves to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
                     ));
                 }
-                for outcome in dialing::parse_dial_results(&output, DIALLING).values() {
+                for outcome in dialing::parse_dial_results(&output, DIAL_TIMEOUT_SECS).values() {
                     if !matches!(outcome, DialResult::Open(_)) {
                         wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
                     }
@@ -314,11 +330,11 @@ impl MemberApply<'_> {
         }
         let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
         let waited = self.connections.sleep_unless_stopped(wait).await;
-        waited.map_err(|_| MemberApplyError::Stopped { runs: true })
+        waited.map_err(|_| MemberApplyError::Interrupted { is_running: true })
     }
 
     /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.
-    async fn force_redial(&self, survey: &Survey, own: &Member) {
+    async fn force_peers_to_redial(&self, survey: &Survey, own: &Member) {
         let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
@@ -341,8 +357,8 @@ impl MemberApply<'_> {
 }
 
 /// The hosts at which the members dial this one.
-fn previous_hosts(survey: &Survey) -> Vec<String> {
-    let urls = own_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
+fn listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
+    let urls = own_member_list_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
     urls.filter_map(|url| Some(ListenUrl::parse(url)?.host)).collect()
 }
 
@@ -353,7 +369,7 @@ mod tests {
     use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, test_shells};
 
     /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
-    const SERVER: &str = r#"
+    const SYMLINK_SWAP_SCRIPT: &str = r#"
         mount -t tmpfs -o mode=755 tmpfs /var/lib
         cd /var/lib
         mkdir -p tools old/member/wal old/member/open
@@ -383,7 +399,7 @@ mod tests {
     "#;
 
     #[test]
-    fn the_previous_user_can_swap_nothing_while_busybox_changes_the_owner() {
+    fn the_old_etcd_user_can_not_swap_in_a_symlink_during_the_chown() {
         if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
             return;
         }
@@ -396,7 +412,7 @@ mod tests {
             DISK_SYNC_FUNCTIONS,
             PRIVILEGE_FUNCTIONS.text(),
             MOUNT_FUNCTIONS.text(),
-            SERVER,
+            SYMLINK_SWAP_SCRIPT,
             adopt,
             not_adopted,
         ]

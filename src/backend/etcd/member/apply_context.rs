@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::binary::Known;
+use super::binary::ExpectedBinary;
 use super::errors::DesiredFilesError;
 use super::errors::MemberApplyError;
 use super::model::MemberModel;
-use super::moved::Moved;
+use super::moved_peers::AddressChanges;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
@@ -25,48 +25,48 @@ use crate::fleet::servers::connections::Connections;
 
 /// What the state had of a member before this change.
 #[derive(Default)]
-pub(crate) struct Previous {
+pub(crate) struct PriorMember {
     pub ids: Option<ClusterAndMemberId>,
     /// Its server, if that was reached at another address.
-    pub server: Option<ServerModel>,
+    pub server_at_old_address: Option<ServerModel>,
 }
 
 /// The inputs for bringing a member up.
 pub(crate) struct MemberApply<'a> {
     pub connections: &'a Connections,
-    pub decoded: &'a super::Decoded,
+    pub decoded: &'a super::DecodedMember,
     /// This and the next three are the parts of `decoded`.
     pub member: &'a MemberModel,
     pub topology: &'a Topology,
     pub layout: &'a Layout,
     pub version: &'a Version,
-    pub keys: &'a CaKeys,
+    pub ca_keys: &'a CaKeys,
     /// Whether to see that every directed pair is connected.
-    pub verify: bool,
+    pub verify_peer_connections: bool,
     /// Whether the state has it already.
-    pub existed: bool,
-    pub previous: Previous,
+    pub exists_in_state: bool,
+    pub prior: PriorMember,
     /// Whether the state remembers it as one of a quorum of this cluster.
     pub had_quorum: bool,
     /// Whether a plan that had inspected this machine promised that the member does not restart.
-    pub keeps_running: bool,
+    pub plan_promised_no_restart: bool,
     /// Whether the last refresh saw that its data is another server's member's.
-    pub suspect: bool,
+    pub may_have_copied_data: bool,
     /// The checksum and origin of its program.
-    pub program: Known,
+    pub expected_binary: ExpectedBinary,
     /// The addresses that have changed.
-    pub moved: Moved,
-    pub size: crate::core::membership::ordering::ClusterSize,
+    pub address_changes: AddressChanges,
+    pub cluster_size: crate::core::membership::ordering::ClusterSize,
     /// All of it must be done by then.
     pub deadline: Instant,
     /// The object that is to have it.
-    pub claim: &'a OwnershipClaim,
+    pub ownership_claim: &'a OwnershipClaim,
     /// The client for the members, once that is needed.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Says that the member is about to start with the other founders.
     pub bootstrap_signal: Notify,
     /// A snapshot of an earlier cluster that the bucket had when this one was founded empty.
-    pub earlier_snapshot: OnceLock<String>,
+    pub earlier_cluster_snapshot: OnceLock<String>,
 }
 
 impl MemberApply<'_> {
@@ -86,14 +86,14 @@ impl MemberApply<'_> {
         }
         let authorities = self.member.cluster.certificate_authorities.as_ref();
         let tls = authorities
-            .map(|all| self.keys.issue_provider_certificate(all))
+            .map(|all| self.ca_keys.issue_provider_certificate(all))
             .transpose()
             .map_err(DesiredFilesError::from)?;
         let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);
         Ok(self.etcd_client.get_or_init(|| etcd_client))
     }
 
-    pub(super) fn remaining(&self) -> Duration {
+    pub(super) fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }

@@ -20,25 +20,25 @@ use crate::etcd::version::Version;
 use crate::fleet::scripts::BINARIES_FUNCTIONS;
 use crate::host::shell::quote;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, Upload, UploadError};
-use owner::Uploaded;
+use owner::UploadedBinaries;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BinaryError {
     /// The path on the server can't be used.
     #[error(transparent)]
-    Path(#[from] PathError),
+    InvalidPath(#[from] PathError),
     #[error(transparent)]
-    Run(#[from] RunError),
+    ScriptFailed(#[from] RunError),
     #[error(transparent)]
-    Upload(#[from] UploadError),
+    UploadFailed(#[from] UploadError),
     #[error("{path} can't be read: {source}")]
-    Local { path: String, source: std::io::Error },
+    LocalFileUnreadable { path: String, source: std::io::Error },
     /// The checksum is none.
     #[error(transparent)]
-    Release(#[from] ReleaseError),
+    InvalidChecksum(#[from] ReleaseError),
     /// etcd is not built for the server's processor.
     #[error("server {server} has a processor that etcd is not built for: {machine}")]
-    Arch {
+    UnsupportedArch {
         server: String,
         /// The output of `uname -m`.
         machine: String,
@@ -52,7 +52,7 @@ pub(crate) enum BinaryError {
         "the binary at {path} on server {server} is etcd {actual}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
     )]
-    OtherVersion {
+    VersionMismatch {
         server: String,
         path: String,
         /// The version that it reports; empty if it reports none.
@@ -63,7 +63,7 @@ pub(crate) enum BinaryError {
         "{path} has the SHA-256 sum {actual}, but binary.sha256 is {expected}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
     )]
-    OtherSum {
+    ChecksumMismatch {
         server: String,
         /// The program, here or on the server.
         path: String,
@@ -75,7 +75,7 @@ pub(crate) enum BinaryError {
         "the provider has no built-in checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
          archive. This step changed nothing on this server"
     )]
-    NoSum {
+    NoKnownChecksum {
         server: String,
         version: Version,
         arch: Arch,
@@ -96,7 +96,7 @@ pub(crate) enum BinaryError {
          directory of the binary. The binary's file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use a different \
          location (`binary`), and apply again"
     )]
-    NotRun {
+    NotExecutable {
         server: String,
         user: String,
         path: String,
@@ -104,58 +104,62 @@ pub(crate) enum BinaryError {
     },
     /// The folder for the provider's programs has a file of the user's.
     #[error(
-        "on server {server} installing the binaries would overwrite {folder}/{name}, which the provider did not install. To run the etcd that is there, \
-         set `binary.host_path` to {folder}. Otherwise move that file to a different directory. Then apply again. The member was not changed"
+        "on server {server} installing the binaries would overwrite {dir}/{file_name}, which the provider did not install. To run the etcd that is there, \
+         set `binary.host_path` to {dir}. Otherwise move that file to a different directory. Then apply again. The member was not changed"
     )]
-    NotOurs {
+    WouldOverwriteUserFile {
         server: String,
-        folder: String,
-        name: String,
+        dir: String,
+        file_name: String,
     },
     /// Others can change it.
     #[error(
-        "on server {server} a user other than root can modify the binary at {path} ({loose}). Make the binary and its parent directories writable only \
+        "on server {server} a user other than root can modify the binary at {path} ({writable_path}). Make the binary and its parent directories writable only \
          by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
     )]
-    Loose {
+    WritableByNonRoot {
         server: String,
         /// Where the binaries are to be.
         path: String,
         /// The first path that others can change, its owner and its mode.
-        loose: String,
+        writable_path: String,
     },
 }
 
 /// Refuses a program that another user than root can change: root's snapshots run what is beside it, and the member is run from it.
 ///
 /// # Errors
-/// [`BinaryError::Loose`].
-pub(super) fn is_roots(
+/// [`BinaryError::WritableByNonRoot`].
+pub(super) fn check_binary_is_trusted(
     member: &MemberModel,
     version: &Version,
     seen: &ObservedMemberServer,
 ) -> Result<(), BinaryError> {
-    match &seen.loose {
-        None if seen.script => Err(BinaryError::IsScript {
+    match &seen.non_root_writable_path {
+        None if seen.binary_is_script => Err(BinaryError::IsScript {
             server: member.server.clone(),
-            path: place(member, version, seen),
+            path: actual_location(member, version, seen),
         }),
-        None => is_as_given(member, version, seen),
-        Some(loose) => Err(BinaryError::Loose {
+        None => check_host_binary_checksum(member, version, seen),
+        Some(loose) => Err(BinaryError::WritableByNonRoot {
             server: member.server.clone(),
-            path: place(member, version, seen),
-            loose: loose.clone(),
+            path: actual_location(member, version, seen),
+            writable_path: loose.clone(),
         }),
     }
 }
 
 /// Refuses a program that is on the server already, and is not what the user says.
-fn is_as_given(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> Result<(), BinaryError> {
+fn check_host_binary_checksum(
+    member: &MemberModel,
+    version: &Version,
+    seen: &ObservedMemberServer,
+) -> Result<(), BinaryError> {
     let binary = member.binary.as_ref().filter(|binary| binary.host_path.is_some());
-    match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_sum) {
-        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::OtherSum {
+    match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_checksum) {
+        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
-            path: place(member, version, seen),
+            path: actual_location(member, version, seen),
             actual: found.clone(),
             expected: wanted.clone(),
         }),
@@ -165,56 +169,57 @@ fn is_as_given(member: &MemberModel, version: &Version, seen: &ObservedMemberSer
 
 /// The checksum and origin of the program that a member is to run.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct ExpectedBinary {
     /// The checksum that the user gives, or else the one from the last apply.
-    sum: Option<String>,
+    checksum: Option<String>,
     /// Whether it is to come from elsewhere now, though its version stays.
-    elsewhere: bool,
+    source_has_changed: bool,
     /// Whether this run installed it. If so, the file on the server is right.
-    brought: AtomicBool,
+    was_installed_by_this_run: AtomicBool,
     /// What the last apply has uploaded.
-    pub(crate) uploaded: Option<Uploaded>,
+    pub(crate) previous_upload: Option<UploadedBinaries>,
 }
 
-impl Known {
-    pub(crate) fn new(sum: Option<String>, elsewhere: bool) -> Self {
-        let brought = AtomicBool::new(false);
+impl ExpectedBinary {
+    pub(crate) fn new(checksum: Option<String>, source_has_changed: bool) -> Self {
+        let was_installed_by_this_run = AtomicBool::new(false);
         Self {
-            sum,
-            elsewhere,
-            brought,
-            uploaded: None,
+            checksum,
+            source_has_changed,
+            was_installed_by_this_run,
+            previous_upload: None,
         }
     }
 
     /// Whether the program's checksum has to be compared before the program starts.
-    pub(super) fn has_sum(&self) -> bool {
-        self.sum.is_some()
+    pub(super) fn has_checksum(&self) -> bool {
+        self.checksum.is_some()
     }
 
-    pub(crate) fn note_brought(&self) {
-        self.brought.store(true, Ordering::Relaxed);
+    pub(crate) fn record_installed(&self) {
+        self.was_installed_by_this_run.store(true, Ordering::Relaxed);
     }
 
     /// Whether it has to be brought to the server: another version is there, or another program.
-    pub(crate) fn is_to_be_brought(&self, version: &Version, seen: &ObservedMemberServer) -> bool {
-        let open = !self.brought.load(Ordering::Relaxed);
-        seen.binary.as_deref() != Some(&version.to_string()) || open && (self.elsewhere || self.other(&seen.binary_sum))
+    pub(crate) fn needs_install(&self, version: &Version, seen: &ObservedMemberServer) -> bool {
+        let open = !self.was_installed_by_this_run.load(Ordering::Relaxed);
+        seen.binary_version.as_deref() != Some(&version.to_string())
+            || open && (self.source_has_changed || self.checksum_differs(&seen.binary_checksum))
     }
 
     /// Whether the process runs another program than the one that is right, from the same place.
-    pub(crate) fn runs_other(&self, seen: &ObservedMemberServer) -> bool {
-        let open = !self.brought.load(Ordering::Relaxed) && self.sum.is_some();
-        seen.running_sum.is_some()
+    pub(crate) fn running_binary_differs(&self, seen: &ObservedMemberServer) -> bool {
+        let open = !self.was_installed_by_this_run.load(Ordering::Relaxed) && self.checksum.is_some();
+        seen.running_binary_checksum.is_some()
             && if open {
-                self.other(&seen.running_sum)
+                self.checksum_differs(&seen.running_binary_checksum)
             } else {
-                seen.binary_sum.is_some() && seen.running_sum != seen.binary_sum
+                seen.binary_checksum.is_some() && seen.running_binary_checksum != seen.binary_checksum
             }
     }
 
-    fn other(&self, sum: &Option<String>) -> bool {
-        self.sum
+    fn checksum_differs(&self, sum: &Option<String>) -> bool {
+        self.checksum
             .as_ref()
             .zip(sum.as_ref())
             .is_some_and(|(right, sum)| right != sum)
@@ -222,19 +227,19 @@ impl Known {
 }
 
 /// The file or folder on the server where the binaries are to be.
-pub(crate) fn path(member: &MemberModel, version: &Version) -> String {
+pub(crate) fn configured_location(member: &MemberModel, version: &Version) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
     chosen.unwrap_or_else(|| binaries_dir(version).to_string())
 }
 
 /// The same on this server, which may have no use for the usual folder.
-pub(crate) fn place(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> String {
+pub(crate) fn actual_location(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
-    chosen.unwrap_or_else(|| folder(version, seen).to_string())
+    chosen.unwrap_or_else(|| install_dir(version, seen).to_string())
 }
 
-fn folder(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
-    if seen.other_place {
+fn install_dir(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
+    if seen.uses_fallback_binary_dir {
         fallback_binaries_dir(version)
     } else {
         binaries_dir(version)
@@ -245,12 +250,12 @@ fn folder(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
 ///
 /// # Errors
 /// If its path can't be used in a unit.
-pub(crate) fn executable(
+pub(crate) fn executable_path(
     member: &MemberModel,
     version: &Version,
     seen: &ObservedMemberServer,
 ) -> Result<ServerPath, PathError> {
-    let chosen = place(member, version, seen);
+    let chosen = actual_location(member, version, seen);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));
     // It is what was chosen, or in it: no server can say otherwise.
     let found = seen.binary_path.as_ref().filter(|found| **found == chosen);
@@ -261,27 +266,30 @@ pub(crate) fn executable(
 ///
 /// # Errors
 /// If they can't be brought there, or are not the wanted version's.
-pub(super) async fn provide(
+pub(super) async fn install_binaries(
     host: &Host,
     member: &MemberModel,
     version: &Version,
     seen: &ObservedMemberServer,
-    known: &Known,
+    known: &ExpectedBinary,
     within: Duration,
 ) -> Result<(), BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     // The programs that an archive was unpacked to are changed without its stamp.
-    let is_damaged = seen.binary.as_ref().is_some_and(|found| *found != version.to_string());
-    let again = is_damaged || known.other(&seen.binary_sum);
-    let (directory, before) = (folder(version, seen), known.uploaded.as_ref());
+    let is_damaged = seen
+        .binary_version
+        .as_ref()
+        .is_some_and(|found| *found != version.to_string());
+    let again = is_damaged || known.checksum_differs(&seen.binary_checksum);
+    let (directory, before) = (install_dir(version, seen), known.previous_upload.as_ref());
     match binary {
         BinaryModel {
             host_path: Some(path), ..
         } => {
             let server = member.server.clone();
-            Err(match &seen.binary {
+            Err(match &seen.binary_version {
                 None => BinaryError::MissingAtHostPath { server, path },
-                Some(found) => BinaryError::OtherVersion {
+                Some(found) => BinaryError::VersionMismatch {
                     server,
                     path,
                     actual: found.clone(),
@@ -291,27 +299,27 @@ pub(super) async fn provide(
         }
         BinaryModel {
             upload: Some(local), ..
-        } => upload(host, member, before, &local, &directory).await,
+        } => upload_binaries(host, member, before, &local, &directory).await,
         _ => {
-            owner::check_replaceable(host, member, before, &directory, &[]).await?;
-            fetch(host, member, version, seen, again, within).await
+            owner::check_no_user_file_is_replaced(host, member, before, &directory, &[]).await?;
+            download_on_server(host, member, version, seen, again, within).await
         }
     }?;
-    let label = Script::new("labelling the binaries").set("folder", folder(version, seen).as_str());
+    let label = Script::new("labelling the binaries").set("folder", install_dir(version, seen).as_str());
     host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
-    known.note_brought();
+    known.record_installed();
     Ok(())
 }
 
-async fn upload(
+async fn upload_binaries(
     host: &Host,
     member: &MemberModel,
-    before: Option<&Uploaded>,
+    before: Option<&UploadedBinaries>,
     local: &str,
     directory: &ServerPath,
 ) -> Result<(), BinaryError> {
     let mut files = Vec::new();
-    for (local_path, name) in local_files(local)? {
+    for (local_path, name) in local_binaries(local)? {
         let sha256 = sha256_of(&local_path).await?;
         files.push((local_path, name, sha256));
     }
@@ -319,7 +327,7 @@ async fn upload(
     if let (Some(wanted), Some((local_path, _, found))) = (wanted, files.iter().find(|(_, name, _)| *name == "etcd"))
         && !wanted.eq_ignore_ascii_case(found)
     {
-        return Err(BinaryError::OtherSum {
+        return Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
             path: local_path.display().to_string(),
             actual: found.clone(),
@@ -327,7 +335,7 @@ async fn upload(
         });
     }
     let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();
-    owner::check_replaceable(host, member, before, directory, &uploads).await?;
+    owner::check_no_user_file_is_replaced(host, member, before, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
@@ -351,9 +359,9 @@ async fn upload(
 }
 
 /// The local binaries: the file itself, or those that the folder has.
-fn local_files(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
+fn local_binaries(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
     let path = PathBuf::from(local);
-    let unreadable = |source| BinaryError::Local {
+    let unreadable = |source| BinaryError::LocalFileUnreadable {
         path: local.to_owned(),
         source,
     };
@@ -372,7 +380,7 @@ fn local_files(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError>
 }
 
 async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
-    let unreadable = |source| BinaryError::Local {
+    let unreadable = |source| BinaryError::LocalFileUnreadable {
         path: path.display().to_string(),
         source,
     };
@@ -390,12 +398,12 @@ async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
 }
 
 /// The archive that the server fetches, with the sum that the user or the provider knows.
-fn archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
+fn release_archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     let given = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
     let sha256 = given.or_else(|| built_in_checksum(version, arch));
     if binary.url.is_some() && sha256.is_none() {
-        return Err(BinaryError::NoSum {
+        return Err(BinaryError::NoKnownChecksum {
             server: member.server.clone(),
             version: version.clone(),
             arch,
@@ -406,7 +414,7 @@ fn archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archiv
 }
 
 /// Lets the server fetch an archive itself; `again`, though it has fetched the same one before.
-async fn fetch(
+async fn download_on_server(
     host: &Host,
     member: &MemberModel,
     version: &Version,
@@ -414,9 +422,9 @@ async fn fetch(
     again: bool,
     within: Duration,
 ) -> Result<(), BinaryError> {
-    let directory = folder(version, seen);
+    let directory = install_dir(version, seen);
     let arguments = fetch_arguments(
-        &archive(member, version, arch(&member.server, seen)?)?,
+        &release_archive(member, version, server_arch(&member.server, seen)?)?,
         version,
         &directory,
     );
@@ -429,17 +437,20 @@ async fn fetch(
         .line(if again { forget } else { String::new() })
         .include(FETCH_ETCD_FUNCTION)
         .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));
-    host.run_checked(&script).await.map(drop).map_err(BinaryError::Run)
+    host.run_checked(&script)
+        .await
+        .map(drop)
+        .map_err(BinaryError::ScriptFailed)
 }
 
 /// The processor of a server.
 ///
 /// # Errors
 /// If etcd is not built for it.
-pub(crate) fn arch(server: &str, seen: &ObservedMemberServer) -> Result<Arch, BinaryError> {
-    Arch::from_uname(&seen.machine).ok_or_else(|| BinaryError::Arch {
+pub(crate) fn server_arch(server: &str, seen: &ObservedMemberServer) -> Result<Arch, BinaryError> {
+    Arch::from_uname(&seen.uname_machine).ok_or_else(|| BinaryError::UnsupportedArch {
         server: server.to_owned(),
-        machine: seen.machine.clone(),
+        machine: seen.uname_machine.clone(),
     })
 }
 

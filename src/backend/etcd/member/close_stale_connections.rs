@@ -14,7 +14,7 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 
 /// Closes connections that are dead on the servers of all members that answer, if the one that is to be removed does not.
-pub(super) async fn close_stale_connections(
+pub(super) async fn disconnect_dead_member(
     connections: &Connections,
     member: &MemberModel,
     topology: &Topology,

@@ -4,24 +4,24 @@ use super::apply_context::MemberApply;
 use crate::core::membership::member::DesiredMember;
 
 impl MemberApply<'_> {
-    pub(super) fn desired(&self) -> DesiredMember {
+    pub(super) fn desired_member(&self) -> DesiredMember {
         DesiredMember {
             cluster_token: self.member.cluster.token().to_owned(),
             initial_member_count: self.member.remaining_initial_members().len(),
             is_initial_member: self.member.is_initial_member(),
-            verify_peer_connections: self.verify,
+            verify_peer_connections: self.verify_peer_connections,
             minor_version: self.version.major_minor().1,
             allows_downgrade: self.member.allow_downgrade == Some(true),
-            peer_addresses_changed: !self.moved.is_nothing(),
-            listed_peer_url_may_differ: self.moved.peer_url,
+            peer_addresses_changed: !self.address_changes.is_empty(),
+            listed_peer_url_may_differ: self.address_changes.listed_peer_url_may_differ,
             expected_ids: self.expected_ids(),
-            cluster_size: self.size,
-            restoring_server: self.first_member(),
+            cluster_size: self.cluster_size,
+            restoring_server: self.restoring_server(),
         }
     }
 
     /// The server on which a rollback has the cluster begin, as long as this member has not been part of that cluster.
-    pub(super) fn first_member(&self) -> Option<String> {
+    pub(super) fn restoring_server(&self) -> Option<String> {
         let mut founders = self.member.initial_members();
         let waits = founders.len() == 1 && !self.member.is_initial_member() && !self.had_quorum;
         founders

@@ -1,48 +1,48 @@
 //! Compares a member's server with the member's state. PURE.
 
-use super::Decoded;
-use super::difference::{Difference, Drift, Kind, PROCESS};
+use super::DecodedMember;
+use super::drift_entry::{Drift, DriftEntry, DriftKind, PROCESS_DRIFT_KEY};
 use super::observation::ObservedMemberServer;
-use super::parts::{OnServer, PARTS};
+use super::parts::{MEMBER_PARTS, PartContext};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 
 /// Compares what was seen with what the state says.
-pub(crate) fn drift(decoded: &Decoded, observed: &ObservedMemberServer, awaits_adoption: bool) -> Drift {
+pub(crate) fn detect_drift(decoded: &DecodedMember, observed: &ObservedMemberServer, awaits_adoption: bool) -> Drift {
     let mut found = Drift::default();
     if let Some(service) = &decoded.member.cluster.adopted_from {
-        let kind = match observed.adopting {
-            true => Some(Kind::AdoptionBegun),
-            false => awaits_adoption.then_some(Kind::NotAdopted),
+        let kind = match observed.adoption_is_unfinished {
+            true => Some(DriftKind::AdoptionUnfinished),
+            false => awaits_adoption.then_some(DriftKind::NotAdopted),
         };
         if let Some(kind) = kind {
-            found.note(service, kind);
+            found.insert(service, kind);
             return found;
         }
     }
-    let on = OnServer {
+    let on = PartContext {
         decoded,
         observed,
-        apply: None,
+        apply_inputs: None,
     };
     // The apply reports what keeps a part from being compared.
-    for differences in PARTS.iter().filter_map(|part| part.compare(on).ok()) {
+    for differences in MEMBER_PARTS.iter().filter_map(|part| part.compare(on).ok()) {
         found.extend(differences.drift);
     }
     let token_file = format!("{}/token", decoded.layout.etc_dir());
-    if let Some(point) = &observed.unmounted {
-        found.note(point, Kind::NotMounted);
+    if let Some(point) = &observed.unmounted_mount_point {
+        found.insert(point, DriftKind::DataDiskNotMounted);
     } else if observed.data != DataDirState::MemberData {
-        found.note(decoded.layout.data_dir().as_str(), Kind::NoData);
-    } else if observed.token.is_none() {
-        found.note(&token_file, Kind::TokenMissing);
+        found.insert(decoded.layout.data_dir().as_str(), DriftKind::NoMemberData);
+    } else if observed.cluster_token.is_none() {
+        found.insert(&token_file, DriftKind::TokenMissing);
     }
-    if observed.has_damaged(decoded.member.cluster.token()) {
-        found.note(token_file, Kind::Differs);
+    if observed.token_file_is_damaged(decoded.member.cluster.token()) {
+        found.insert(token_file, DriftKind::Differs);
     }
     if observed.restart_pending && observed.service == MemberServiceState::Running {
-        found.note(
-            PROCESS,
-            Difference::with(Kind::ProcessDiffers, "the member still has to be restarted"),
+        found.insert(
+            PROCESS_DRIFT_KEY,
+            DriftEntry::with_detail(DriftKind::RunningProcessDiffers, "the member still has to be restarted"),
         );
     }
     found

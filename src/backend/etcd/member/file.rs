@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
-use super::difference::{Drift, Kind};
+use super::drift_entry::{Drift, DriftKind};
 use super::observation::ObservedMemberServer;
 use crate::etcd::layout::Layout;
 use crate::host::{FileSpec, Script};
@@ -21,22 +21,22 @@ pub(super) struct DesiredFile {
 impl DesiredFile {
     /// Whether the server has it with these contents.
     pub(super) fn is_up_to_date(&self, seen: &ObservedMemberServer) -> bool {
-        seen.files
+        seen.file_checksums
             .get(&self.path)
             .is_some_and(|sum| *sum == sha256(&self.contents))
     }
 
-    pub(super) fn difference(&self, seen: &ObservedMemberServer) -> Option<Kind> {
-        let kind = if seen.files.contains_key(&self.path) {
-            Kind::Differs
+    pub(super) fn drift_kind(&self, seen: &ObservedMemberServer) -> Option<DriftKind> {
+        let kind = if seen.file_checksums.contains_key(&self.path) {
+            DriftKind::Differs
         } else {
-            Kind::Missing
+            DriftKind::Missing
         };
         (!self.is_up_to_date(seen)).then_some(kind)
     }
 
     /// Writes it, if it differs.
-    pub(super) fn put(&self, script: Script, layout: &Layout) -> Script {
+    pub(super) fn add_write_steps(&self, script: Script, layout: &Layout) -> Script {
         script.write_file(&FileSpec {
             path: self.path.clone(),
             mode: self.mode,
@@ -47,11 +47,11 @@ impl DesiredFile {
 }
 
 /// The drift of those files that the server lacks, or has with other contents.
-pub(super) fn drift(files: &[DesiredFile], seen: &ObservedMemberServer) -> Drift {
+pub(super) fn detect_file_drift(files: &[DesiredFile], seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for file in files {
-        if let Some(kind) = file.difference(seen) {
-            found.note(&file.path, kind);
+        if let Some(kind) = file.drift_kind(seen) {
+            found.insert(&file.path, kind);
         }
     }
     found
@@ -62,13 +62,13 @@ pub(super) fn drift(files: &[DesiredFile], seen: &ObservedMemberServer) -> Drift
 pub(super) struct CertificateFiles {
     pub files: Vec<DesiredFile>,
     /// When each of them ends.
-    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
+    pub expiry_by_kind: BTreeMap<&'static str, OffsetDateTime>,
     /// All of them in PEM, by file.
-    pub leaves: BTreeMap<String, String>,
+    pub leaf_pems: BTreeMap<String, String>,
     /// Whether an authority has ended that the member trusts alone, and another one takes its place.
     pub replaces_expired_ca: bool,
     /// The files of those that have ended.
-    pub expired: Vec<DesiredFile>,
+    pub replacements_for_expired: Vec<DesiredFile>,
 }
 
 /// SHA-256 of a file's contents in hexadecimal.

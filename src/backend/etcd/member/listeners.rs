@@ -8,12 +8,12 @@ use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::dialing::{DialTarget, dial_peers};
 
 impl MemberApply<'_> {
-    pub(super) async fn closed_peers(&self, survey: &Survey) -> Vec<String> {
-        self.refusing(survey, &self.member.server, survey.member_list.healthy_servers())
+    pub(super) async fn peers_refusing_connection(&self, survey: &Survey) -> Vec<String> {
+        self.peers_refusing_dials_from(survey, &self.member.server, survey.member_list.healthy_servers())
             .await
     }
 
-    pub(super) async fn is_closed_to_others(&self, survey: &Survey) -> bool {
+    pub(super) async fn refuses_joining_servers(&self, survey: &Survey) -> bool {
         let answering = survey.member_list.healthy_servers();
         let others = self
             .member
@@ -21,17 +21,22 @@ impl MemberApply<'_> {
             .servers
             .keys()
             .filter(|name| !answering.contains(*name));
-        let dials = others.map(|from| self.refusing(survey, from, [self.member.server.clone()]));
+        let dials = others.map(|from| self.peers_refusing_dials_from(survey, from, [self.member.server.clone()]));
         join_all(dials).await.iter().any(|refusing| !refusing.is_empty())
     }
 
-    async fn refusing(&self, survey: &Survey, from: &str, peers: impl IntoIterator<Item = String>) -> Vec<String> {
+    async fn peers_refusing_dials_from(
+        &self,
+        survey: &Survey,
+        from: &str,
+        peers: impl IntoIterator<Item = String>,
+    ) -> Vec<String> {
         let Ok(server) = self.member.cluster.server(from) else {
             return Vec::new();
         };
         let targets: Vec<DialTarget> = peers
             .into_iter()
-            .filter_map(|to| self.public_target(survey, from, to))
+            .filter_map(|to| self.cross_network_dial_target(survey, from, to))
             .collect();
         let mut dialled = dial_peers(self.connections, server, &targets).await;
         dialled.retain(|_, outcome| *outcome == DialResult::Refused);
@@ -39,7 +44,7 @@ impl MemberApply<'_> {
     }
 
     /// The port is that of the member list, since the planned one may need a restart too. With two peer URLs, it is not known.
-    fn public_target(&self, survey: &Survey, from: &str, name: String) -> Option<DialTarget> {
+    fn cross_network_dial_target(&self, survey: &Survey, from: &str, name: String) -> Option<DialTarget> {
         let (own, peer) = (
             self.topology.find_server(from).ok()?.1,
             self.topology.find_server(&name).ok()?.1,

@@ -26,10 +26,12 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberApply<'_> {
     /// Which peer URLs the member list has of this member.
-    pub(super) fn listed_url(&self, survey: &Survey) -> ListedPeerUrls {
-        match (own_entry(survey), self.own_peer_url()) {
+    pub(super) fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
+        match (own_member_list_entry(survey), self.own_peer_url()) {
             // A member keeps its previous peer URLs until its adoption is complete.
-            (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
+            (Some(own), Ok(wanted))
+                if self.member.cluster.adopted_from.is_none() || self.address_changes.listed_peer_url_may_differ =>
+            {
                 ListedPeerUrls::compare(&own.peer_urls, &wanted)
             }
             _ => ListedPeerUrls::OnlyDesired,
@@ -37,21 +39,26 @@ impl MemberApply<'_> {
     }
 
     /// Adds the wanted peer URL to what the member list has of it.
-    pub(super) async fn add_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
-        let Some(own) = own_entry(survey) else { return Ok(()) };
+    pub(super) async fn add_peer_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+        let Some(own) = own_member_list_entry(survey) else {
+            return Ok(());
+        };
         let urls = [own.peer_urls.as_slice(), &[self.own_peer_url()?]].concat();
-        self.update_urls("adding the new peer URL", survey, own.id, &urls).await
-    }
-
-    /// Makes the wanted peer URL the only one.
-    pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
-        let Some(own) = own_entry(survey) else { return Ok(()) };
-        let urls = [self.own_peer_url()?];
-        self.update_urls("removing the previous peer URL", survey, own.id, &urls)
+        self.update_peer_urls("adding the new peer URL", survey, own.id, &urls)
             .await
     }
 
-    pub(super) async fn update_urls(
+    /// Makes the wanted peer URL the only one.
+    pub(super) async fn remove_old_peer_urls(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+        let Some(own) = own_member_list_entry(survey) else {
+            return Ok(());
+        };
+        let urls = [self.own_peer_url()?];
+        self.update_peer_urls("removing the previous peer URL", survey, own.id, &urls)
+            .await
+    }
+
+    pub(super) async fn update_peer_urls(
         &self,
         what: &'static str,
         survey: &Survey,
@@ -64,11 +71,12 @@ impl MemberApply<'_> {
             own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == wanted)
         };
         let update = || survey.api.member_update(id, urls, QUERY_TIMEOUT);
-        self.until_listed(what, &survey.voter_apis, changed, update).await
+        self.change_list_until_confirmed(what, &survey.voter_apis, changed, update)
+            .await
     }
 
     /// Stops the member. systemd starts it again after a reboot.
-    pub(crate) async fn stop(&self, host: &Host) -> Result<(), RunError> {
+    pub(crate) async fn stop_service(&self, host: &Host) -> Result<(), RunError> {
         tracing::info!(
             server = self.member.server,
             "stopping the member: the certificate authority that it trusts has expired"
@@ -80,7 +88,7 @@ impl MemberApply<'_> {
     }
 
     /// Keeps the data of a member that was taken out of the cluster aside.
-    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), RunError> {
+    pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), RunError> {
         let script = Script::new("moving the removed member's data aside")
             .set("unit", self.layout.unit_name())
             .set("cluster", self.layout.cluster().as_str())
@@ -94,7 +102,7 @@ impl MemberApply<'_> {
     }
 
     /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
-    pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
+    pub(crate) async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.member_list.own_id {
             true => "removing the old member from the cluster",
             false => "removing a member that never became a voter",
@@ -102,33 +110,34 @@ impl MemberApply<'_> {
         tracing::debug!(id, what);
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        self.until_listed(what, &survey.voter_apis, gone, remove).await
+        self.change_list_until_confirmed(what, &survey.voter_apis, gone, remove)
+            .await
     }
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
-        let quota = Some(self.member.quota());
+        let quota = Some(self.member.quota_bytes());
         let facts =
             join_preconditions::query_join_preconditions(self.etcd_client()?, quota, &survey.healthy_members).await;
         if let Some(refusal) = joining::join_refusal(&facts) {
             let server = self.member.server.clone();
-            return Err(MemberApplyError::Join { server, refusal });
+            return Err(MemberApplyError::JoinRefused { server, refusal });
         }
         let urls = [self.own_peer_url()?];
-        self.until_listed(
+        self.change_list_until_confirmed(
             "adding the member to the cluster as a learner",
             &survey.voter_apis,
             |members| members.iter().any(|one| one.peer_urls == urls),
             || async { survey.api.member_add_learner(&urls, QUERY_TIMEOUT).await.map(drop) },
         )
         .await?;
-        self.until_resolved()
+        self.wait_for_hosts_cache_expiry()
             .await
-            .map_err(|_| MemberApplyError::Stopped { runs: false })
+            .map_err(|_| MemberApplyError::Interrupted { is_running: false })
     }
 
     /// Waits until the other members have read their hosts files again. If a server does not report its file's age, this waits the full time.
-    async fn until_resolved(&self) -> Result<(), ConnectionError> {
+    async fn wait_for_hosts_cache_expiry(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
         let ages = run_on_each_server(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
@@ -144,7 +153,7 @@ impl MemberApply<'_> {
     }
 
     /// Whether another listed member answers with other members than the survey has. Each gives its own view, also without a leader.
-    pub(super) async fn is_any_list_old(&self, survey: &Survey) -> bool {
+    pub(super) async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
         let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
         let others = survey
             .servers_by_member_id
@@ -160,13 +169,13 @@ impl MemberApply<'_> {
 
     /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
     /// which fails with access control (before 3.5.28 and 3.6.6).
-    pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
+    pub(super) async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.member_list.own_id {
             true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
         };
         let leader = survey.leader_api.as_ref().unwrap_or(&survey.api);
-        self.until_listed(
+        self.change_list_until_confirmed(
             what,
             &survey.voter_apis,
             |members| members.iter().any(|one| one.id == id && !one.is_learner),
@@ -175,23 +184,23 @@ impl MemberApply<'_> {
         .await
     }
 
-    pub(super) async fn until_listed<F: Future<Output = Result<(), ApiError>>>(
+    pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         voters: &[MemberApi],
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), MemberApplyError> {
         let outcome = change_list_until_confirmed(self.connections, self.deadline, voters, done, ask, || {
-            self.end_stale_connections()
+            self.close_stale_connections()
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            UnconfirmedListChange::Interrupted => MemberApplyError::Stopped { runs: false },
-            UnconfirmedListChange::TimedOut(last) => MemberApplyError::Membership {
+            UnconfirmedListChange::Interrupted => MemberApplyError::Interrupted { is_running: false },
+            UnconfirmedListChange::TimedOut(last) => MemberApplyError::MembershipChangeFailed {
                 server: self.member.server.clone(),
-                what,
-                last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
+                operation,
+                last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
                     member: self.member.server.clone(),
                 }))),
             },
@@ -200,7 +209,7 @@ impl MemberApply<'_> {
 }
 
 /// The member's own entry in the member list.
-pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
+pub(super) fn own_member_list_entry(survey: &Survey) -> Option<&Member> {
     survey
         .members
         .iter()

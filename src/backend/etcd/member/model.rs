@@ -20,13 +20,13 @@ pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
 
 impl MemberModel {
     /// In bytes.
-    pub(crate) fn quota(&self) -> u64 {
+    pub(crate) fn quota_bytes(&self) -> u64 {
         let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));
         effective_quota_bytes(option.map(String::as_str))
     }
 
     /// The refusal of 3.6 for data of etcd's second API, with commands for this member's server.
-    pub(crate) fn v2_refusal(&self, layout: &Layout) -> VersionRefusal {
+    pub(crate) fn v2_data_refusal(&self, layout: &Layout) -> VersionRefusal {
         let (pki, port) = (layout.pki_dir(), self.server().map_or(0, |server| server.client_port));
         let (curl, scheme) = match self.cluster.tls_enabled() {
             true => (
@@ -41,7 +41,7 @@ impl MemberModel {
 
     /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
     pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
-        survey_for_member(etcd_client, &self.server, self.id(), topology).await
+        survey_for_member(etcd_client, &self.server, self.adopted_member_id(), topology).await
     }
 
     pub fn server(&self) -> Option<&ServerModel> {
@@ -49,7 +49,7 @@ impl MemberModel {
     }
 
     /// etcd's ID of it, where it is known and matters: where the member list may not have its name.
-    pub fn id(&self) -> Option<u64> {
+    pub fn adopted_member_id(&self) -> Option<u64> {
         self.cluster.adopted_from.as_ref()?;
         u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
     }
@@ -61,8 +61,11 @@ impl MemberModel {
     }
 
     /// How long before their end certificates are issued again.
-    pub fn renew_before(&self) -> time::Duration {
-        self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
+    pub fn renewal_window(&self) -> time::Duration {
+        self.renew_before
+            .as_deref()
+            .and_then(parse_renewal_window)
+            .unwrap_or(DEFAULT_RENEWAL_WINDOW)
     }
 
     pub fn is_initial_member(&self) -> bool {
@@ -87,7 +90,7 @@ impl MemberModel {
 }
 
 impl MetricsModel {
-    pub fn address(self, server: &Server) -> SocketAddr {
+    pub fn listen_address(self, server: &Server) -> SocketAddr {
         match self.listen {
             MetricsListenAddress::Loopback => (server.loopback_address(), self.port).into(),
             MetricsListenAddress::Private => (server.private_address, self.port).into(),
@@ -103,10 +106,10 @@ impl ScheduledSnapshotsModel {
 }
 
 /// How long before their end certificates are issued again, unless the configuration says otherwise.
-const RENEW_BEFORE: time::Duration = time::Duration::days(60);
+const DEFAULT_RENEWAL_WINDOW: time::Duration = time::Duration::days(60);
 
 /// A duration such as `60d`.
-pub(crate) fn window(text: &str) -> Option<time::Duration> {
+pub(crate) fn parse_renewal_window(text: &str) -> Option<time::Duration> {
     time::Duration::try_from(MEMBER_RENEW_BEFORE_RANGE.parse(text).ok()?).ok()
 }
 

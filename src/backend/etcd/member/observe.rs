@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::model::MemberModel;
-use super::observation::{ObservedMemberServer, Process, parse_observation};
-use super::parts::PARTS;
+use super::observation::{ObservedMemberServer, ServiceProcess, parse_observation};
+use super::parts::MEMBER_PARTS;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
 use crate::etcd::restore::RESTORED_FOR_FUNCTIONS;
@@ -19,7 +19,7 @@ use crate::host::{
     Script, missing_mount, tmpfiles,
 };
 
-const OBSERVE: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("observe.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
@@ -46,21 +46,21 @@ const OBSERVE: Fragment = Fragment::commands(
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ObserveOptions<'a> {
     /// Where the binaries are to be; none of them is looked at where this is empty.
-    pub binary: &'a str,
+    pub binary_location: &'a str,
     /// Whether to skip the binary's checksum if the member has neither a process nor data.
-    pub sum_can_wait: bool,
+    pub may_skip_binary_checksum: bool,
     /// Whether to take the checksums of the parts' files.
-    pub files: bool,
+    pub checksum_files: bool,
     /// Whether other processes have the member's ports.
-    pub ports: bool,
+    pub check_ports_in_use: bool,
     /// A certificate to talk to etcd with, and its key.
-    pub key: bool,
+    pub borrow_certificate: bool,
     /// Whether something on the server is in the way of what is wanted of it.
     pub checks_blockers: bool,
     /// The member ID in the log of a running member too. Without a quorum, etcd may not answer with it.
-    pub data_id: bool,
+    pub read_member_id_from_wal: bool,
     /// Whether any peer has a connection to the member.
-    pub callers: bool,
+    pub check_incoming_peers: bool,
 }
 
 /// Observes. Changes nothing.
@@ -74,32 +74,39 @@ pub(crate) async fn observe(
     look: ObserveOptions<'_>,
 ) -> Result<ObservedMemberServer, RunError> {
     let script = Script::new("observing the member");
-    let script = append(script, member, layout, look);
+    let script = add_observe_steps(script, member, layout, look);
     Ok(parse_observation(&host.run_checked(&script).await?))
 }
 
 /// A script that observes when it has done what it did before: a round trip less. [`parse_observation`] reads its output.
-pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look: ObserveOptions<'_>) -> Script {
+pub(crate) fn add_observe_steps(
+    script: Script,
+    member: &MemberModel,
+    layout: &Layout,
+    look: ObserveOptions<'_>,
+) -> Script {
     let ports = member
         .server()
-        .filter(|_| look.ports)
+        .filter(|_| look.check_ports_in_use)
         .map(|server| format!("{} {}", server.peer_port, server.client_port))
         .map(|ports| match member.metrics {
             Some(metrics) => format!("{ports} {}", metrics.port),
             None => ports,
         })
         .unwrap_or_default();
-    let dialled = member.server().filter(|_| look.callers);
+    let dialled = member.server().filter(|_| look.check_incoming_peers);
     let hex_port = dialled.map(|server| format!("{:04X}", server.peer_port));
     let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !is_given);
     let former = member.cluster.adopted_from.as_deref();
-    let compared = PARTS.iter().filter(|_| look.files);
-    let files: Vec<String> = compared.flat_map(|part| part.paths(member, layout)).collect();
-    PARTS
+    let compared = MEMBER_PARTS.iter().filter(|_| look.checksum_files);
+    let files: Vec<String> = compared
+        .flat_map(|part| part.compared_file_paths(member, layout))
+        .collect();
+    MEMBER_PARTS
         .iter()
         .fold(script, |script, part| {
-            part.observe(script, member, layout, look.checks_blockers)
+            part.add_observe_steps(script, member, layout, look.checks_blockers)
         })
         .set(
             "other_place",
@@ -113,23 +120,27 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("unit", layout.unit_name())
         .set("user", layout.user_name())
         .set("head", wal::HEAD_LEN.to_string())
-        .set("read_log", if look.data_id { "yes" } else { "" })
+        .set("read_log", if look.read_member_id_from_wal { "yes" } else { "" })
         .set("former", former.unwrap_or_default())
         .set("ports", ports)
         .set("hex_port", hex_port.unwrap_or_default())
-        .set("binary", look.binary)
-        .set("sum_can_wait", if look.sum_can_wait { "yes" } else { "" })
+        .set("binary", look.binary_location)
+        .set("sum_can_wait", if look.may_skip_binary_checksum { "yes" } else { "" })
         .set("files", files.join(" "))
-        .set("with_key", if look.key { "yes" } else { "no" })
+        .set("with_key", if look.borrow_certificate { "yes" } else { "no" })
         .include(LEND_CERTIFICATE_FUNCTION)
-        .include(OBSERVE)
+        .include(OBSERVE_SCRIPT)
 }
 
 /// The member's process now.
-pub(crate) async fn process(host: &Host, layout: &Layout, within: Duration) -> Result<Option<Process>, RunError> {
+pub(crate) async fn observe_process(
+    host: &Host,
+    layout: &Layout,
+    within: Duration,
+) -> Result<Option<ServiceProcess>, RunError> {
     let script = Script::new("checking that the member has not restarted")
         .timeout(within)
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
-    Ok(Process::from_output(&host.run_checked(&script).await?))
+    Ok(ServiceProcess::from_output(&host.run_checked(&script).await?))
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 
 use super::apply_context::MemberApply;
-use super::own_data::Accepted;
-use super::verify::Verified;
+use super::data_ownership::AcceptedData;
+use super::verify::PeerVerification;
 use crate::core::membership::identity::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
 use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnect;
@@ -14,7 +14,7 @@ use crate::etcd::release::Arch;
 use crate::fleet::members::ownership_claim::ClaimInEtcd;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
-pub(crate) struct Up {
+pub(crate) struct MemberOutcome {
     /// Its ID, as far as it can be known.
     pub member_id: Option<MemberId>,
     /// The ID of its cluster, as far as it can be known.
@@ -25,22 +25,22 @@ pub(crate) struct Up {
     pub status: Option<Status>,
     pub configuration: String,
     /// The SHA-256 of its program.
-    pub binary_sum: Option<String>,
+    pub binary_checksum: Option<String>,
     /// The processor of its server, if etcd is built for it.
     pub arch: Option<Arch>,
     /// Its certificates in PEM, by file.
     pub certificates: BTreeMap<String, String>,
-    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
-    pub verified: Verified,
+    pub certificate_expiry: BTreeMap<&'static str, OffsetDateTime>,
+    pub verification: PeerVerification,
     /// Messages about the moved peers that it could not connect to again.
-    pub left: Vec<String>,
+    pub redial_warnings: Vec<String>,
     /// The data that it runs with, if this run accepted that by its IDs.
-    pub accepted: Option<Accepted>,
+    pub accepted_data: Option<AcceptedData>,
     /// The last observation of the service for silent connections.
-    pub reconnect: ObservedReconnect,
+    pub reconnect_service: ObservedReconnect,
     pub lacks_etcdctl: bool,
     /// The mount point for its snapshots, if nothing is mounted there.
-    pub snapshots_unmounted: Option<String>,
+    pub unmounted_snapshot_mount: Option<String>,
 }
 
 impl MemberApply<'_> {
@@ -74,14 +74,20 @@ impl MemberApply<'_> {
         let Ok(etcd_client) = self.etcd_client() else { return };
         let id = match status {
             Some(status) => Some(status.member_id),
-            None => self.well(etcd_client, false).await.ok().map(|now| now.member_id),
+            None => self
+                .healthy_status(etcd_client, false)
+                .await
+                .ok()
+                .map(|now| now.member_id),
         };
         let in_cluster = ClaimInEtcd {
             cluster: &self.member.cluster.name,
             server: &self.member.server,
         };
         if let (Some(id), Ok(api)) = (id, etcd_client.member_api(&self.member.server, QUERY_TIMEOUT).await) {
-            in_cluster.record_owner(&api, id, self.claim.object_id()).await;
+            in_cluster
+                .record_owner(&api, id, self.ownership_claim.object_id())
+                .await;
         }
     }
 }

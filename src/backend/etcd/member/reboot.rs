@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::RESTART;
+use crate::backend::etcd::member::RESTART_VARIABLES_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::reboot::MachineRebootInfo;
 use crate::host::{Host, RunError, Script, remote_text};
 
-fn script(title: &str, cluster: &ClusterModel) -> Script {
+fn member_script(title: &str, cluster: &ClusterModel) -> Script {
     Script::new(title)
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
-        .include(RESTART)
+        .include(RESTART_VARIABLES_SCRIPT)
 }
 
 pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<MachineRebootInfo, RunError> {
-    let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
+    let script = member_script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
     let other_workloads: BTreeSet<String> = output
         .values("shares")
@@ -31,6 +31,6 @@ pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -
 }
 
 pub(crate) async fn reboot(host: &Host, cluster: &ClusterModel) -> Result<(), RunError> {
-    let script = script("rebooting the machine", cluster).line("reboot_soon");
+    let script = member_script("rebooting the machine", cluster).line("reboot_soon");
     host.run_checked(&script).await.map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::backend::etcd::member::RESTART;
+use crate::backend::etcd::member::RESTART_VARIABLES_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
 use crate::fleet::scripts::START_MEMBER_SCRIPT;
 use crate::host::{Host, RunError, Script};
@@ -12,7 +12,7 @@ pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duratio
         .timeout(within)
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
-        .include(RESTART)
+        .include(RESTART_VARIABLES_SCRIPT)
         .include(START_MEMBER_SCRIPT);
     host.run_checked(&script).await.map(drop)
 }

@@ -3,12 +3,12 @@
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Fragment, Host, Script};
 
-const TRANSFER: Fragment = Fragment::commands(include_str!("transfer.sh"), &[READ_CONFIG_FUNCTIONS]);
+const TRANSFER_PROGRESS_SCRIPT: Fragment = Fragment::commands(include_str!("transfer.sh"), &[READ_CONFIG_FUNCTIONS]);
 
 /// The bytes that have arrived, if a transfer is running.
-pub(crate) async fn arrived(host: &Host, cluster: &str) -> Option<u64> {
+pub(crate) async fn received_database_bytes(host: &Host, cluster: &str) -> Option<u64> {
     let script = Script::new("looking for a transfer of the database")
         .set("cluster", cluster)
-        .include(TRANSFER);
+        .include(TRANSFER_PROGRESS_SCRIPT);
     host.run_checked(&script).await.ok()?.value("arrived")?.parse().ok()
 }

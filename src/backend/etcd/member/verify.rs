@@ -32,40 +32,40 @@ use crate::fleet::servers::round_trips;
 use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
 /// How long one look at the member's health may take: it does not answer before it has a quorum.
-const HEALTH: Duration = Duration::from_secs(5);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
-const STARTS: Duration = Duration::from_secs(15);
-const STARTED: Fragment = Fragment::commands(
+const START_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const CHECK_STARTED_SCRIPT: Fragment = Fragment::commands(
     include_str!("started.sh"),
     &[READ_CONFIG_FUNCTIONS, HAS_WAL_FUNCTION, AWAIT_START_FUNCTIONS],
 );
 
 #[derive(Default)]
-pub(crate) struct Verified {
+pub(crate) struct PeerVerification {
     /// Listed members whose connections were not verified, as they did not answer before either.
-    pub outside: Vec<String>,
+    pub unverified_members: Vec<String>,
     /// Warnings about the member, although it is up.
-    pub remarks: Vec<HealthWarning>,
+    pub health_warnings: Vec<HealthWarning>,
 }
 
 /// The directed pairs that a check could not confirm.
-pub(super) struct Lacks {
+pub(super) struct MissingConnections {
     /// The servers whose members the next look asks.
     servers_to_query: Vec<String>,
-    pub(super) what: Missing,
+    pub(super) cause: UnverifiedCause,
 }
 
 /// Why a look at the directed pairs was not the last one.
-pub(crate) enum Missing {
+pub(crate) enum UnverifiedCause {
     /// Descriptions of the pairs that are not connected.
-    Pairs(Vec<String>),
+    DisconnectedPairs(Vec<String>),
     /// The member list.
     NoMemberList(EtcdClientError),
 }
 
 impl MemberApply<'_> {
     /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
-    pub(super) async fn connect_early(&self) {
+    pub(super) async fn preconnect_to_initial_members(&self) {
         self.bootstrap_signal.notified().await;
         let Ok(etcd_client) = self.etcd_client() else { return };
         let own = etcd_client.connect_early(&self.member.server, true);
@@ -79,24 +79,32 @@ impl MemberApply<'_> {
         let founders = self.member.remaining_initial_members();
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| founders.contains(name) && *name != self.member.server);
-        let started = run_on_each_server(self.connections, &others, HEALTH, false, |_, host| async move {
-            let script = Script::new("checking whether the initial member has started")
-                .set("cluster", &self.member.cluster.name)
-                .set("unit", self.layout.unit_name())
-                .include(STARTED);
-            match timeout(STARTS, host.run_checked(&script)).await {
-                Ok(output) => Ok(output?.value("started").is_some()),
-                Err(_) => Ok(false),
-            }
-        })
+        let started = run_on_each_server(
+            self.connections,
+            &others,
+            HEALTH_CHECK_TIMEOUT,
+            false,
+            |_, host| async move {
+                let script = Script::new("checking whether the initial member has started")
+                    .set("cluster", &self.member.cluster.name)
+                    .set("unit", self.layout.unit_name())
+                    .include(CHECK_STARTED_SCRIPT);
+                match timeout(START_CHECK_TIMEOUT, host.run_checked(&script)).await {
+                    Ok(output) => Ok(output?.value("started").is_some()),
+                    Err(_) => Ok(false),
+                }
+            },
+        )
         .await;
         1 + started.values().flatten().filter(|started| **started).count()
     }
 
     /// The member's status, if it answers and knows a leader.
     async fn status_with_leader(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
-        let api = etcd_client.member_api(&self.member.server, HEALTH).await?;
-        match api.status(HEALTH).await? {
+        let api = etcd_client
+            .member_api(&self.member.server, HEALTH_CHECK_TIMEOUT)
+            .await?;
+        match api.status(HEALTH_CHECK_TIMEOUT).await? {
             status if status.has_leader() => Ok(status),
             _ => Err(EtcdClientError::Api(ApiError::NoLeader {
                 member: self.member.server.clone(),
@@ -105,18 +113,24 @@ impl MemberApply<'_> {
     }
 
     /// The same. With `caught_up`, a voter has to have applied all that the cluster has committed, too.
-    pub(super) async fn well(&self, etcd_client: &EtcdClient<'_>, caught_up: bool) -> Result<Status, EtcdClientError> {
+    pub(super) async fn healthy_status(
+        &self,
+        etcd_client: &EtcdClient<'_>,
+        caught_up: bool,
+    ) -> Result<Status, EtcdClientError> {
         let status = self.status_with_leader(etcd_client).await?;
         if caught_up && !status.is_learner {
             // A linearizable read waits until the member has applied what the leader has committed.
-            let api = etcd_client.member_api(&self.member.server, HEALTH).await?;
-            api.confirm_quorum(HEALTH).await?;
+            let api = etcd_client
+                .member_api(&self.member.server, HEALTH_CHECK_TIMEOUT)
+                .await?;
+            api.confirm_quorum(HEALTH_CHECK_TIMEOUT).await?;
         }
         Ok(status)
     }
 
     /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
-    pub(super) async fn runs(&self, host: &Host) -> Result<bool, MemberApplyError> {
+    pub(super) async fn is_running(&self, host: &Host) -> Result<bool, MemberApplyError> {
         match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
             Ok(seen) => Ok(seen.service == MemberServiceState::Running),
             Err(error) if error.is_connection_error() => {
@@ -127,21 +141,26 @@ impl MemberApply<'_> {
         }
     }
 
-    pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> MemberApplyError {
-        if let Some(arrived) = super::transfer::arrived(host, &self.member.cluster.name).await {
+    pub(super) async fn no_response_error(
+        &self,
+        host: &Host,
+        waited: Duration,
+        last: EtcdClientError,
+    ) -> MemberApplyError {
+        if let Some(received_bytes) = super::transfer::received_database_bytes(host, &self.member.cluster.name).await {
             let server = self.member.server.clone();
-            return MemberApplyError::StillJoining {
+            return MemberApplyError::TransferUnfinished {
                 server,
                 waited,
-                arrived,
+                received_bytes,
             };
         }
-        let down = self.blocking_quorum(&BTreeSet::new()).await;
-        if !down.is_empty() {
+        let members_down = self.members_blocking_quorum(&BTreeSet::new()).await;
+        if !members_down.is_empty() {
             let server = self.member.server.clone();
-            return MemberApplyError::OthersCannotStart { server, down };
+            return MemberApplyError::OthersCannotStart { server, members_down };
         }
-        let (log, all) = tokio::join!(self.log(host), self.who_is_down());
+        let (log, all) = tokio::join!(self.log_with_advice(host), self.observe_member_states());
         let advice = match all.has_quorum() {
             Some(false) => {
                 let way = all.advice_to_regain_quorum(Distribution::Etcd, &self.member.cluster.name, None);
@@ -149,22 +168,22 @@ impl MemberApply<'_> {
             }
             _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
         };
-        MemberApplyError::NoHealth {
+        MemberApplyError::HealthTimeout {
             advice,
             server: self.member.server.clone(),
             waited,
-            last: Box::new(last),
+            last_error: Box::new(last),
             log,
         }
     }
 
     /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included.
-    pub(super) async fn pairs(
+    pub(super) async fn check_peer_connections(
         &self,
         host: &Host,
         scope: Option<&BTreeSet<String>>,
-        last: Option<Lacks>,
-    ) -> Result<PeerConnectivity<Verified, Lacks>, MemberApplyError> {
+        last: Option<MissingConnections>,
+    ) -> Result<PeerConnectivity<PeerVerification, MissingConnections>, MemberApplyError> {
         let etcd_client = self.etcd_client()?;
         let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
         let first = last.is_none();
@@ -175,38 +194,43 @@ impl MemberApply<'_> {
             },
             |last| last.servers_to_query,
         );
-        let missing = |servers_to_query, what| Ok(PeerConnectivity::Missing(Lacks { servers_to_query, what }));
-        let api = match etcd_client.member_api(&self.member.server, HEALTH).await {
+        let missing = |servers_to_query, cause| {
+            Ok(PeerConnectivity::Missing(MissingConnections {
+                servers_to_query,
+                cause,
+            }))
+        };
+        let api = match etcd_client.member_api(&self.member.server, HEALTH_CHECK_TIMEOUT).await {
             Ok(api) => api,
-            Err(last) if first => return Err(self.no_health(host, Duration::ZERO, last).await),
-            Err(last) => return missing(servers_to_query, Missing::NoMemberList(last)),
+            Err(last) if first => return Err(self.no_response_error(host, Duration::ZERO, last).await),
+            Err(last) => return missing(servers_to_query, UnverifiedCause::NoMemberList(last)),
         };
         let mark = async {
-            if first && !self.existed {
-                self.mark(&servers_to_query).await;
+            if first && !self.exists_in_state {
+                self.write_bootstrapped_markers(&servers_to_query).await;
             }
         };
         let (listed, metrics, looked, ()) = tokio::join!(
-            api.members(HEALTH),
-            etcd_client.metrics_by_server(&servers_to_query, HEALTH),
+            api.members(HEALTH_CHECK_TIMEOUT),
+            etcd_client.metrics_by_server(&servers_to_query, HEALTH_CHECK_TIMEOUT),
             self.measure_clock_and_round_trips(host),
             mark
         );
         let members = match listed {
             Ok(members) => members,
             // It has answered before: a machine that is busy has not gone.
-            Err(last) => return missing(servers_to_query, Missing::NoMemberList(last.into())),
+            Err(last) => return missing(servers_to_query, UnverifiedCause::NoMemberList(last.into())),
         };
         let names = etcd_client.servers_by_member_id(&members);
-        let (servers_to_query, outside): (Vec<String>, Vec<String>) = names
+        let (servers_to_query, unverified_members): (Vec<String>, Vec<String>) = names
             .values()
             .cloned()
-            .partition(|name| in_scope(name) && !self.unreached(name));
+            .partition(|name| in_scope(name) && !self.is_server_unreachable(name));
         let reached = pairs::connected_peers_by_name(&active_peers_by_member(&metrics), &names);
         let mut lacking = pairs::disconnected_pairs(&servers_to_query, &reached);
-        let moving = self.still_to_move(&members, &names);
+        let moving = self.servers_listed_at_old_port(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
-        if lacking.is_empty() && self.existed {
+        if lacking.is_empty() && self.exists_in_state {
             let (own, others) = (
                 &self.member.server,
                 &servers_to_query.iter().cloned().collect::<BTreeSet<_>>() - &moving,
@@ -221,22 +245,22 @@ impl MemberApply<'_> {
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
             let fsyncs = own.and_then(|own| own.fsync_stats(None)).map(FsyncStats::from);
-            return Ok(PeerConnectivity::Connected(Verified {
-                outside,
-                remarks: self.remarks(looked.as_ref(), fsyncs),
+            return Ok(PeerConnectivity::Connected(PeerVerification {
+                unverified_members,
+                health_warnings: self.collect_health_warnings(looked.as_ref(), fsyncs),
             }));
         }
         let mut lines: Vec<String> = lacking
             .iter()
-            .map(|(from, to)| self.describe_pair(from, to, reached.contains_key(from)))
+            .map(|(from, to)| self.describe_disconnected_pair(from, to, reached.contains_key(from)))
             .collect();
         // A server that was not asked is named once, and not for each of the others.
         lines.dedup();
-        missing(servers_to_query, Missing::Pairs(lines))
+        missing(servers_to_query, UnverifiedCause::DisconnectedPairs(lines))
     }
 
     /// The other servers whose members are still listed at their previous ports.
-    fn still_to_move(&self, members: &[Member], names: &BTreeMap<u64, String>) -> BTreeSet<String> {
+    fn servers_listed_at_old_port(&self, members: &[Member], names: &BTreeMap<u64, String>) -> BTreeSet<String> {
         let moving = members.iter().filter_map(|one| {
             let name = names.get(&one.id).filter(|name| **name != self.member.server)?;
             let wanted = self.topology.peer_url(self.topology.find_server(name).ok()?.0).ok()?;
@@ -247,7 +271,7 @@ impl MemberApply<'_> {
 
     /// Leaves the mark that the cluster was founded, once its new member has answered as one of a quorum. The mark outlives the data. Each server
     /// of the cluster has it: any of them may be the last one that stays.
-    async fn mark(&self, servers: &[String]) {
+    async fn write_bootstrapped_markers(&self, servers: &[String]) {
         let token = self.member.cluster.token();
         let script = Script::new("recording that the cluster is bootstrapped")
             .set("etc", self.layout.etc_dir().as_str())
@@ -259,12 +283,12 @@ impl MemberApply<'_> {
         let mut asked = self.member.cluster.servers.clone();
         let session = self.connections.session(token);
         asked.retain(|name, _| servers.contains(name) && session.once_per_run.reserve_bootstrap_marker(name));
-        let marked = run_on_each_server(self.connections, &asked, HEALTH, false, |_, host| {
+        let marked = run_on_each_server(self.connections, &asked, HEALTH_CHECK_TIMEOUT, false, |_, host| {
             let script = &script;
             async move { host.run_checked(script).await }
         });
         // It is missed only if few of the founders are left.
-        match timeout(HEALTH, marked).await {
+        match timeout(HEALTH_CHECK_TIMEOUT, marked).await {
             Ok(marked) => {
                 for (server, marked) in &marked {
                     if let Err(error) = marked {
@@ -287,7 +311,7 @@ impl MemberApply<'_> {
 
     /// How the clock and the lines of the server are. A member that has just been founded was looked at by the preflight.
     async fn measure_clock_and_round_trips(&self, host: &Host) -> Option<(Output, SystemTime)> {
-        if !self.existed {
+        if !self.exists_in_state {
             return None;
         }
         let ports: Vec<String> = self.topology.peer_ports().iter().map(u16::to_string).collect();
@@ -296,11 +320,18 @@ impl MemberApply<'_> {
         let script = round_trips::add_report_function(script)
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");
-        let output = timeout(HEALTH, host.run_checked(&script)).await.ok()?.ok()?;
+        let output = timeout(HEALTH_CHECK_TIMEOUT, host.run_checked(&script))
+            .await
+            .ok()?
+            .ok()?;
         Some((output, clock::system_time()))
     }
 
-    fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<FsyncStats>) -> Vec<HealthWarning> {
+    fn collect_health_warnings(
+        &self,
+        looked: Option<&(Output, SystemTime)>,
+        fsyncs: Option<FsyncStats>,
+    ) -> Vec<HealthWarning> {
         let clock = looked.and_then(|(output, received)| ClockOffset::from_two_readings(output, *received));
         // On a new connection, one lost packet would multiply the mean.
         let measured = looked
@@ -326,12 +357,12 @@ impl MemberApply<'_> {
         )
     }
 
-    fn unreached(&self, name: &str) -> bool {
+    fn is_server_unreachable(&self, name: &str) -> bool {
         let server = self.member.cluster.servers.get(name);
         server.is_some_and(|server| self.connections.was_recently_unreachable(server))
     }
 
-    pub(super) fn describe_pair(&self, from: &str, to: &str, asked: bool) -> String {
+    pub(super) fn describe_disconnected_pair(&self, from: &str, to: &str, asked: bool) -> String {
         if !asked {
             return format!("  {from} does not respond, so it is not known which members it reaches");
         }
@@ -345,18 +376,18 @@ impl MemberApply<'_> {
     }
 
     /// The member's log, and what can be done if its data is damaged.
-    pub(crate) async fn log(&self, host: &Host) -> String {
+    pub(crate) async fn log_with_advice(&self, host: &Host) -> String {
         let found = observe_service::read_start_log(host, &self.layout.unit_name()).await;
         let Some(damage) = found.damage else {
             return found.excerpt;
         };
-        format!("{}{}", found.excerpt, self.advice(&damage).await)
+        format!("{}{}", found.excerpt, self.damage_repair_advice(&damage).await)
     }
 
     /// How to repair damaged data, and whether that is safe now.
-    pub(super) async fn advice(&self, damage: &DataDamage) -> String {
+    pub(super) async fn damage_repair_advice(&self, damage: &DataDamage) -> String {
         let server = self.member.server.clone();
-        let remedy = match self.existed {
+        let remedy = match self.exists_in_state {
             true => Remedy::ReplaceMember {
                 resource_type: Distribution::Etcd.member_resource_type(),
                 server,
@@ -367,7 +398,7 @@ impl MemberApply<'_> {
                 data_dir: self.layout.data_dir().to_string(),
             },
         };
-        let standings = self.who_is_down().await;
+        let standings = self.observe_member_states().await;
         standings.data_repair_advice(
             (Distribution::Etcd, &self.member.cluster.name),
             (&self.member.server, damage),

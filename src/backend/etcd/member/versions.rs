@@ -18,12 +18,12 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// How long a script may read a member's data.
-const READING: Duration = Duration::from_secs(600);
-const NEWER_DATA: Fragment = Fragment::commands(include_str!("newer_data.sh"), &[PRIVILEGE_FUNCTIONS]);
-const OLD_API: Fragment = Fragment::commands(include_str!("old_api.sh"), &[PRIVILEGE_FUNCTIONS]);
+const DATA_SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+const FIND_NEWER_DATA_SCRIPT: Fragment = Fragment::commands(include_str!("newer_data.sh"), &[PRIVILEGE_FUNCTIONS]);
+const FIND_V2_DATA_SCRIPT: Fragment = Fragment::commands(include_str!("old_api.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// One member on its server.
-pub(crate) struct Examined<'a> {
+pub(crate) struct VersionInspector<'a> {
     pub etcd_client: Option<&'a EtcdClient<'a>>,
     pub host: &'a Host,
     pub server: &'a str,
@@ -32,11 +32,11 @@ pub(crate) struct Examined<'a> {
 
 /// What clients of etcd's second API have left. etcd 3.6 ends at any of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OldApi {
+pub(crate) enum V2ApiUsage {
     Unused,
     /// Requests in the log, or deleted keys in the last raft snapshot. Another raft snapshot leaves both behind, and shows what is left.
-    Traces,
-    Keys,
+    TracesOnly,
+    HasKeys,
 }
 
 pub(crate) fn version_report(is_changing_member: bool, status: &Status) -> Option<MemberVersionReport> {
@@ -48,17 +48,21 @@ pub(crate) fn version_report(is_changing_member: bool, status: &Status) -> Optio
     })
 }
 
-impl Examined<'_> {
-    fn script(&self, title: &'static str) -> Script {
+impl VersionInspector<'_> {
+    fn data_scan_script(&self, title: &'static str) -> Script {
         Script::new(title)
-            .timeout(READING)
+            .timeout(DATA_SCAN_TIMEOUT)
             .set("user", self.layout.user_name())
             .set("data", self.layout.data_dir().as_str())
             .include(PRIVILEGE_FUNCTIONS)
     }
 
     /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.
-    pub(crate) async fn versions(&self, topology: &Topology, from: Option<u64>) -> Result<ClusterVersions, RunError> {
+    pub(crate) async fn query_versions(
+        &self,
+        topology: &Topology,
+        from: Option<u64>,
+    ) -> Result<ClusterVersions, RunError> {
         let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
         let reports = match self.etcd_client {
             Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
@@ -70,8 +74,10 @@ impl Examined<'_> {
             .collect();
         let stopped_member_has_newer_data = match from.filter(|_| !reports.iter().any(|says| says.is_changing_member)) {
             Some(from) => {
-                let script = self.script("looking for the version of the member's data");
-                let script = script.set("version", format!("3.{from}")).include(NEWER_DATA);
+                let script = self.data_scan_script("looking for the version of the member's data");
+                let script = script
+                    .set("version", format!("3.{from}"))
+                    .include(FIND_NEWER_DATA_SCRIPT);
                 self.host.run_checked(&script).await?.value("newer-data").is_some()
             }
             None => false,
@@ -85,22 +91,22 @@ impl Examined<'_> {
 
     /// `etcdutl check v2store` reads only the last raft snapshot. So the log is searched too, and a member that serves that API is asked.
     /// `has_snapshot`: the member has just written a raft snapshot, which alone counts then.
-    pub(crate) async fn old_api(&self, has_snapshot: bool) -> Result<OldApi, RunError> {
-        let script = self.script("looking for data of etcd's v2 API");
+    pub(crate) async fn detect_v2_api_usage(&self, has_snapshot: bool) -> Result<V2ApiUsage, RunError> {
+        let script = self.data_scan_script("looking for data of etcd's v2 API");
         let script = script
             .set("unit", self.layout.unit_name())
             .include(binary::BINARY_VERSION_FUNCTIONS);
-        let output = self.host.run_checked(&script.include(OLD_API)).await?;
+        let output = self.host.run_checked(&script.include(FIND_V2_DATA_SCRIPT)).await?;
         let [requests, keys] = ["v2-requests", "v2-keys"].map(|name| output.value(name).is_some());
         Ok(match (requests && !has_snapshot, keys) {
-            (false, false) => OldApi::Unused,
-            (false, true) => OldApi::Keys,
-            (true, _) if self.serves_keys().await => OldApi::Keys,
-            (true, _) => OldApi::Traces,
+            (false, false) => V2ApiUsage::Unused,
+            (false, true) => V2ApiUsage::HasKeys,
+            (true, _) if self.serves_v2_keys().await => V2ApiUsage::HasKeys,
+            (true, _) => V2ApiUsage::TracesOnly,
         })
     }
 
-    async fn serves_keys(&self) -> bool {
+    async fn serves_v2_keys(&self) -> bool {
         let Some(etcd_client) = self.etcd_client else {
             return false;
         };
@@ -113,8 +119,8 @@ impl Examined<'_> {
 }
 
 impl MemberApply<'_> {
-    pub(super) fn examined<'e>(&'e self, host: &'e Host) -> Examined<'e> {
-        Examined {
+    pub(super) fn version_inspector<'e>(&'e self, host: &'e Host) -> VersionInspector<'e> {
+        VersionInspector {
             etcd_client: self.etcd_client().ok(),
             host,
             server: &self.member.server,
@@ -124,12 +130,12 @@ impl MemberApply<'_> {
 
     /// The version that the member runs, or ran last. If the member does not answer, its program does: every check of a change of version
     /// rests on this.
-    pub(super) async fn present_version(
+    pub(super) async fn current_version(
         &self,
         host: &Host,
         seen: &ObservedMemberServer,
     ) -> Result<Option<Version>, RunError> {
-        let said = match &seen.last {
+        let said = match &seen.last_run_version {
             Some(last) => Some(last.clone()),
             None => Box::pin(self.running_version()).await,
         };
@@ -158,16 +164,16 @@ impl MemberApply<'_> {
         if self.version.minor() != MinorVersion::V3_6 {
             return Ok(false);
         }
-        let present = self.present_version(host, seen).await?.map(|version| version.minor());
+        let present = self.current_version(host, seen).await?.map(|version| version.minor());
         if !has_snapshot && present != Some(MinorVersion::V3_5) {
             return Ok(false);
         }
-        match Box::pin(self.examined(host).old_api(has_snapshot)).await? {
-            OldApi::Keys => Err(MemberApplyError::Version {
+        match Box::pin(self.version_inspector(host).detect_v2_api_usage(has_snapshot)).await? {
+            V2ApiUsage::HasKeys => Err(MemberApplyError::VersionChangeRefused {
                 server: self.member.server.clone(),
-                refusal: Box::new(self.member.v2_refusal(self.layout)),
+                refusal: Box::new(self.member.v2_data_refusal(self.layout)),
             }),
-            found => Ok(found == OldApi::Traces),
+            found => Ok(found == V2ApiUsage::TracesOnly),
         }
     }
 
@@ -187,14 +193,14 @@ impl MemberApply<'_> {
             false => vec![DowngradeOptions::Cancel],
         };
         for request in requests {
-            let refused = |error| MemberApplyError::Membership {
+            let refused = |error| MemberApplyError::MembershipChangeFailed {
                 server: self.member.server.clone(),
-                what: if begins {
+                operation: if begins {
                     "beginning the cluster's downgrade"
                 } else {
                     "canceling the cluster's downgrade"
                 },
-                last: Box::new(EtcdClientError::from(error)),
+                last_error: Box::new(EtcdClientError::from(error)),
             };
             api.downgrade(request, QUERY_TIMEOUT * 3).await.map_err(refused)?;
         }

@@ -8,18 +8,18 @@ use crate::host::{Output, ServiceState};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScheduledSnapshotsStatus {
     pub directory: String,
-    pub count: usize,
-    pub newest: Option<Newest>,
+    pub snapshot_count: usize,
+    pub newest_snapshot: Option<NewestSnapshot>,
     /// When the newest one in the bucket was taken.
-    pub copied: Option<String>,
+    pub newest_in_bucket_taken_at: Option<String>,
     /// Why the last run took none, or there will be none.
     pub error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Newest {
+pub(crate) struct NewestSnapshot {
     pub path: String,
-    pub size: i64,
+    pub size_bytes: i64,
     pub taken_at: String,
     pub revision: i64,
 }
@@ -32,18 +32,21 @@ impl ScheduledSnapshotsStatus {
             let (size, path) = line.split_once(' ')?;
             let name = path.strip_prefix(&directory)?.strip_prefix('/')?;
             let name = SnapshotName::parse(cluster.as_str(), name)?;
-            Some(Newest {
+            Some(NewestSnapshot {
                 path: path.to_owned(),
-                size: size.parse().ok()?,
+                size_bytes: size.parse().ok()?,
                 taken_at: name.taken_at_rfc3339(),
                 revision: name.revision,
             })
         };
-        let (mut count, mut newest) = (0, None::<Newest>);
+        let (mut snapshot_count, mut newest_snapshot) = (0, None::<NewestSnapshot>);
         for file in output.values("snapshot").filter_map(file) {
-            count += 1;
-            if newest.as_ref().is_none_or(|newest| newest.path < file.path) {
-                newest = Some(file);
+            snapshot_count += 1;
+            if newest_snapshot
+                .as_ref()
+                .is_none_or(|newest_snapshot| newest_snapshot.path < file.path)
+            {
+                newest_snapshot = Some(file);
             }
         }
         let failed = output.value("snapshots.failed").map(|why| match why {
@@ -64,9 +67,9 @@ impl ScheduledSnapshotsStatus {
         let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
-            count,
-            newest,
-            copied: copied.map(|name| name.taken_at_rfc3339()),
+            snapshot_count,
+            newest_snapshot,
+            newest_in_bucket_taken_at: copied.map(|name| name.taken_at_rfc3339()),
             error: idle.or(failed).or(uncopied).or(undeleted),
         })
     }
@@ -84,13 +87,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_is_found_among_others() {
+    fn the_newest_snapshot_is_found_among_other_files() {
         let stdout = "snapshots.directory=/snapshots\nsnapshot[]=100 /snapshots/main-20260102T030405Z-r9.db\n\
             snapshot[]=90 /snapshots/main-20260101T030405Z-r80.db\nsnapshot[]=1 /snapshots/main-20270101T030405Z-rx.db\n\
             timer.ActiveState=active\nsnapshots.failed=the member is a learner\n";
         let seen = parse_status(stdout).unwrap();
-        let newest = seen.newest.unwrap();
-        assert_eq!((seen.count, newest.revision, newest.size), (2, 9, 100));
+        let newest = seen.newest_snapshot.unwrap();
+        assert_eq!((seen.snapshot_count, newest.revision, newest.size_bytes), (2, 9, 100));
         assert_eq!(newest.taken_at, "2026-01-02T03:04:05Z");
         assert_eq!(
             seen.error.unwrap(),
@@ -103,7 +106,7 @@ mod tests {
         let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
             snapshots.uncopied=the store answers 403 AccessDenied\n";
         let seen = parse_status(stdout).unwrap();
-        assert_eq!(seen.copied.unwrap(), "2026-01-02T03:04:05Z");
+        assert_eq!(seen.newest_in_bucket_taken_at.unwrap(), "2026-01-02T03:04:05Z");
         let said = "the last snapshot was not copied to the bucket: the store answers 403 AccessDenied";
         assert_eq!(seen.error.unwrap(), said);
     }
@@ -111,7 +114,7 @@ mod tests {
     #[test]
     fn a_stopped_snapshot_timer_is_reported() {
         let seen = parse_status("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
-        assert_eq!((seen.count, seen.newest), (0, None));
+        assert_eq!((seen.snapshot_count, seen.newest_snapshot), (0, None));
         assert_eq!(seen.error.unwrap(), "the snapshot timer is not running");
         assert_eq!(parse_status(""), None);
     }

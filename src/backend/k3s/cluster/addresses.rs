@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::Decoded;
+use super::DecodedK3sCluster;
 use crate::backend::k3s::observe::observe;
 use crate::core::membership::k3s::addresses::MemberPresence;
 use crate::core::topology::{DialResult, ServerName};
@@ -14,11 +14,11 @@ use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Output, Script};
 
 /// A server answers itself at once, unless its firewall drops the packet.
-const SECONDS: u64 = 4;
+const SELF_DIAL_TIMEOUT_SECS: u64 = 4;
 
-impl Decoded {
+impl DecodedK3sCluster {
     /// What each server that is reached has of a member.
-    pub(crate) async fn occupancy(
+    pub(crate) async fn observe_member_presence(
         &self,
         connections: &Connections,
         within: Duration,
@@ -26,10 +26,10 @@ impl Decoded {
         let cluster = &self.cluster;
         let observed = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
             let seen = observe(&host, cluster).await?;
-            let is_own = seen.holding.cluster_id.as_deref() == Some(cluster.id());
-            let node_ip = seen.option("node-ip").filter(|_| is_own);
+            let is_own = seen.contents.cluster_id.as_deref() == Some(cluster.id());
+            let node_ip = seen.k3s_option("node-ip").filter(|_| is_own);
             Ok(MemberPresence::from_contents(
-                &seen.holding,
+                &seen.contents,
                 node_ip.and_then(|text| text.parse().ok()),
             ))
         });
@@ -38,14 +38,14 @@ impl Decoded {
     }
 
     /// The member address of a server, if that is on its loopback interface.
-    pub(crate) fn extra_address(&self, server: &str) -> Option<Ipv4Addr> {
+    pub(crate) fn loopback_member_address(&self, server: &str) -> Option<Ipv4Addr> {
         self.translation
             .as_ref()?
             .extra_member_address(&ServerName::parse(server).ok()?)
     }
 
     /// The servers that can't reach the addresses that they are to get.
-    pub(super) async fn blocked(
+    pub(super) async fn find_blocked_member_addresses(
         &self,
         connections: &Connections,
         before: Option<&Self>,
@@ -54,7 +54,8 @@ impl Decoded {
         let new = |name: &str| {
             let stored = before.and_then(|before| before.translation.as_ref());
             let stored = stored.and_then(|all| all.member_addresses().get(&ServerName::parse(name).ok()?));
-            self.extra_address(name).filter(|address| stored != Some(address))
+            self.loopback_member_address(name)
+                .filter(|address| stored != Some(address))
         };
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| new(name).is_some());
@@ -64,8 +65,9 @@ impl Decoded {
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
                 // The address expires if the script is cut off.
                 .line(r#"if ip address add "$member/32" dev lo valid_lft 20 preferred_lft 20 2>/dev/null; then lent=yes; fi"#);
-            let script = dial_itself(script).line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
-            Ok(is_blocked(&host.run_checked(&script).await?))
+            let script =
+                add_self_dial_steps(script).line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
+            Ok(self_dial_timed_out(&host.run_checked(&script).await?))
         });
         let blocked = tried.await.into_iter().filter(|(_, tried)| matches!(tried, Ok(true)));
         blocked
@@ -75,16 +77,16 @@ impl Decoded {
 }
 
 /// Has the script dial a closed port at the address `$member`, if the loopback interface has that address.
-pub(super) fn dial_itself(script: Script) -> Script {
+pub(super) fn add_self_dial_steps(script: Script) -> Script {
     let script = script
         .line(r#"itself=; if [ -n "$(ip -4 -o address show dev lo to "$member/32" 2>/dev/null)" ]; then itself="itself $member 9"; fi"#);
-    dialing::add_dial_steps_with_extra_targets(script, &[], "$itself", SECONDS, 1)
+    dialing::add_dial_steps_with_extra_targets(script, &[], "$itself", SELF_DIAL_TIMEOUT_SECS, 1)
 }
 
-/// Reads the answer of [`dial_itself`].
-pub(super) fn is_blocked(output: &Output) -> bool {
+/// Reads the answer of [`add_self_dial_steps`].
+pub(super) fn self_dial_timed_out(output: &Output) -> bool {
     matches!(
-        dialing::parse_dial_results(output, SECONDS).get("itself"),
+        dialing::parse_dial_results(output, SELF_DIAL_TIMEOUT_SECS).get("itself"),
         Some(DialResult::TimedOut(_))
     )
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::{Decoded, READ};
-use crate::backend::k3s::observe::{self, Observation};
-use crate::backend::k3s::{REMOVE, etcd_client};
+use super::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
+use crate::backend::k3s::observe::{self, K3sServerObservation};
+use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
 use crate::core::membership::server_location::{LocatedServer, MachineIdentity};
@@ -31,21 +31,21 @@ const CLEANUP_SCRIPT: Fragment = Fragment::commands(
         MOUNT_FUNCTIONS,
         HAS_WAL_FUNCTION,
         TOKEN_FUNCTIONS,
-        REMOVE,
-        super::UNTRANSLATE,
+        REMOVE_K3S_FUNCTIONS,
+        super::REMOVE_TRANSLATION_FUNCTION,
         crate::etcd::reconnect::REMOVE_FUNCTION,
     ],
 );
 
 /// A cluster as its state has it.
-pub(crate) struct Before {
-    pub decoded: Decoded,
+pub(crate) struct PriorK3sCluster {
+    pub decoded: DecodedK3sCluster,
     pub is_bootstrapped: bool,
 }
 
-impl Before {
+impl PriorK3sCluster {
     /// The name of the server that a machine's member is of. Servers that were made by an earlier version have its address alone.
-    fn name_of(&self, machine: &MachineIdentity) -> Option<String> {
+    fn server_name_of(&self, machine: &MachineIdentity) -> Option<String> {
         let said = machine.member_name.as_ref()?;
         let Some(address) = said.strip_prefix('@') else {
             return Some(said.clone());
@@ -56,29 +56,33 @@ impl Before {
     }
 
     /// Identifies the members by the addresses in the state, and reaches the servers as `through` has them.
-    pub(crate) async fn survey(&self, connections: &Connections, through: &Decoded) -> Option<Survey> {
-        let tls = etcd_client::borrowed(connections, &through.cluster, "").await?;
-        let etcd_client = EtcdClient::new(connections, &through.etcd, &through.topology, Some(tls));
+    pub(crate) async fn survey_members(
+        &self,
+        connections: &Connections,
+        through: &DecodedK3sCluster,
+    ) -> Option<Survey> {
+        let tls = etcd_client::borrow_certificate(connections, &through.cluster, "").await?;
+        let etcd_client = EtcdClient::new(connections, &through.as_etcd_cluster, &through.topology, Some(tls));
         let etcd_client = etcd_client.with_address_translation(self.decoded.translation.as_ref()?);
         survey_for_member(&etcd_client, "", None, &through.topology).await
     }
 }
 
 /// The servers of a map with the machines that answered.
-pub(crate) fn places(
-    decoded: &Decoded,
-    before: Option<&Before>,
-    observed: &ResultsByServer<Observation>,
+pub(crate) fn locate_servers(
+    decoded: &DecodedK3sCluster,
+    before: Option<&PriorK3sCluster>,
+    observed: &ResultsByServer<K3sServerObservation>,
 ) -> BTreeMap<String, LocatedServer> {
     let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
     server_location::located_servers(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
         let mut machine = seen.machine.clone();
-        let holds = seen.holding.is_running || seen.holding.data == DatastoreState::EtcdData;
-        let ours = seen.holding.cluster_id.as_deref() == Some(decoded.cluster.id());
+        let holds = seen.contents.is_running || seen.contents.data == DatastoreState::EtcdData;
+        let ours = seen.contents.cluster_id.as_deref() == Some(decoded.cluster.id());
         machine.member_name = before
             .filter(|_| holds && ours)
-            .and_then(|before| before.name_of(&machine));
+            .and_then(|before| before.server_name_of(&machine));
         Some(machine)
     })
 }
@@ -89,21 +93,29 @@ pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sC
     if session.observations.is_bootstrapped() == Some(true) {
         return Some(true);
     }
-    let observed = run_on_each_server(connections, &cluster.servers, READ, false, |_, host| async move {
-        observe::observe(&host, cluster).await
-    });
+    let observed = run_on_each_server(
+        connections,
+        &cluster.servers,
+        OBSERVE_CONNECT_TIMEOUT,
+        false,
+        |_, host| async move { observe::observe(&host, cluster).await },
+    );
     is_bootstrapped(&observe::to_decision_input(&observed.await))
         .inspect(|founded| session.observations.record_bootstrapped(*founded))
 }
 
 /// A service that needs the translation, and the servers that run it.
-pub(crate) struct InUse {
+pub(crate) struct TranslationUser {
     pub service: String,
-    pub running: Vec<String>,
+    pub running_on_servers: Vec<String>,
 }
 
 /// The servers on which another program than k3s uses the translation. All servers are asked first: one that is cleared would lose its peers.
-pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel, within: Duration) -> Option<InUse> {
+pub(crate) async fn find_translation_user(
+    connections: &Connections,
+    cluster: &K3sClusterModel,
+    within: Duration,
+) -> Option<TranslationUser> {
     let service = cluster.service_name();
     if service == "k3s.service" || cluster.datastore.is_some() {
         return None;
@@ -115,14 +127,14 @@ pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel,
         host.run_checked(script).await
     })
     .await;
-    let running = asked.into_iter().filter(|(_, seen)| {
+    let running_on_servers = asked.into_iter().filter(|(_, seen)| {
         seen.as_ref()
             .is_ok_and(|seen| !ServiceState::main_unit(seen).is_stopped())
     });
-    let running: Vec<String> = running.map(|(name, _)| name).collect();
-    (!running.is_empty()).then(|| InUse {
+    let running_on_servers: Vec<String> = running_on_servers.map(|(name, _)| name).collect();
+    (!running_on_servers.is_empty()).then(|| TranslationUser {
         service: service.to_owned(),
-        running,
+        running_on_servers,
     })
 }
 
@@ -132,7 +144,7 @@ pub(crate) struct K3sClusterCleanup<'a> {
     /// Whether it was founded, if the state settles that.
     pub known_bootstrapped: Option<bool>,
     pub cluster: &'a K3sClusterModel,
-    pub within: Duration,
+    pub connect_timeout: Duration,
 }
 
 #[async_trait]
@@ -164,9 +176,13 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let done = run_on_each_server(self.connections, &servers, self.within, false, |_, host| async move {
-            Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?))
-        });
+        let done = run_on_each_server(
+            self.connections,
+            &servers,
+            self.connect_timeout,
+            false,
+            |_, host| async move { Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?)) },
+        );
         with_classified_failures(done.await)
     }
 }

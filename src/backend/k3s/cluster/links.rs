@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Decoded, addresses};
-use crate::backend::k3s::observe::{self, Observation};
+use super::{DecodedK3sCluster, addresses};
+use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::fleet::links::{self, FailedLink, LinkReconciler, servers_with_links};
 use crate::fleet::scripts::REPORT_STOPPED_UNITS_SCRIPT;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, RunError};
 
-impl Decoded {
-    fn linking<'a>(
+impl DecodedK3sCluster {
+    fn link_reconciler<'a>(
         &'a self,
         connections: &'a Connections,
         before: Option<&Self>,
@@ -21,16 +21,16 @@ impl Decoded {
             let traffic = before.translation.as_ref()?.link_traffic();
             Some(links::ssh_access::links_needed_for_cleanup(
                 connections,
-                &before.etcd,
+                &before.as_etcd_cluster,
                 &before.topology,
                 traffic,
-                &self.etcd,
+                &self.as_etcd_cluster,
             ))
         });
         Some(LinkReconciler {
             links_of_leaving_servers: kept.unwrap_or_default(),
             connections,
-            cluster: &self.etcd,
+            cluster: &self.as_etcd_cluster,
             topology: &self.topology,
             traffic: self.translation.as_ref()?.link_traffic(),
             key_rotation: self.cluster.link_key_rotation.as_deref(),
@@ -40,13 +40,13 @@ impl Decoded {
     }
 
     /// Makes the links. If one does not come up, all are put back as they were. Returns those that did not.
-    pub(super) async fn link(
+    pub(super) async fn create_links(
         &self,
         connections: &Connections,
         before: Option<&Self>,
         within: Duration,
     ) -> Vec<FailedLink> {
-        let Some(linking) = self.linking(connections, before, within) else {
+        let Some(linking) = self.link_reconciler(connections, before, within) else {
             return Vec::new();
         };
         let down = linking.reconcile().await;
@@ -56,7 +56,7 @@ impl Decoded {
         linking
             .remove_from_servers(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
             .await;
-        if let Some(previous) = before.and_then(|before| before.linking(connections, Some(self), within)) {
+        if let Some(previous) = before.and_then(|before| before.link_reconciler(connections, Some(self), within)) {
             LinkReconciler {
                 links_of_leaving_servers: links::ssh_access::RetainedLinks::new(),
                 ..previous
@@ -68,27 +68,31 @@ impl Decoded {
     }
 
     /// Ends the links of the servers that have left. `remaining` are those that have not.
-    pub(super) async fn end_links(
+    pub(super) async fn close_removed_servers_links(
         &self,
         connections: &Connections,
         before: &Self,
         within: Duration,
         remaining: &BTreeSet<String>,
     ) {
-        if let Some(linking) = self.linking(connections, Some(before), within) {
+        if let Some(linking) = self.link_reconciler(connections, Some(before), within) {
             linking.close_links_of_removed_servers(remaining).await;
         }
     }
 
-    pub(crate) async fn unlink(&self, connections: &Connections, within: Duration, on: impl Fn(&str) -> bool) {
-        if let Some(linking) = self.linking(connections, None, within) {
+    pub(crate) async fn remove_links(&self, connections: &Connections, within: Duration, on: impl Fn(&str) -> bool) {
+        if let Some(linking) = self.link_reconciler(connections, None, within) {
             linking.remove_from_servers(on).await;
         }
     }
 
     /// Observes a server, and its links.
-    pub(crate) async fn observe(&self, host: &Host, server: &str) -> Result<Observation, RunError> {
-        let mut script = observe::script(&self.cluster);
+    pub(crate) async fn observe_server_and_links(
+        &self,
+        host: &Host,
+        server: &str,
+    ) -> Result<K3sServerObservation, RunError> {
+        let mut script = observe::observe_script(&self.cluster);
         if let Some(all) = &self.translation {
             script = script
                 .set(
@@ -98,12 +102,12 @@ impl Decoded {
                 .include(REPORT_STOPPED_UNITS_SCRIPT);
             script = links::add_observe_steps(script, &self.topology, all.link_traffic());
         }
-        if let Some(address) = self.extra_address(server) {
-            script = addresses::dial_itself(script.set("member", address.to_string()));
+        if let Some(address) = self.loopback_member_address(server) {
+            script = addresses::add_self_dial_steps(script.set("member", address.to_string()));
         }
         let output = host.run_checked(&script).await?;
-        let mut seen = observe::observation(&output, &self.cluster);
-        seen.address_blocked = addresses::is_blocked(&output);
-        Ok(self.with_needs(server, seen))
+        let mut seen = observe::parse_observation(&output, &self.cluster);
+        seen.member_address_is_blocked = addresses::self_dial_timed_out(&output);
+        Ok(self.flag_missing_fib_module(server, seen))
     }
 }

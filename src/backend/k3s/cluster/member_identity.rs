@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Decoded;
-use crate::backend::k3s::observe::Observation;
+use super::DecodedK3sCluster;
+use crate::backend::k3s::observe::K3sServerObservation;
 use crate::core::membership::server_location::LocatedServer;
 use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
@@ -12,9 +12,9 @@ use crate::fleet::servers::parallel::ResultsByServer;
 /// Identifies the members that answer at an address. `places` are the servers of the map, with the machines that answered.
 pub(super) fn member_identifier<'a>(
     connections: &'a Connections,
-    decoded: &'a Decoded,
+    decoded: &'a DecodedK3sCluster,
     places: &BTreeMap<String, LocatedServer>,
-    observed: &'a ResultsByServer<Observation>,
+    observed: &'a ResultsByServer<K3sServerObservation>,
 ) -> Option<MemberIdentifier<'a>> {
     let seen = || {
         observed
@@ -32,10 +32,10 @@ pub(super) fn member_identifier<'a>(
         topology: &decoded.topology,
         peer_ca_pem,
         servers_by_certificate_name: seen()
-            .filter_map(|(name, seen)| Some((seen.option("node-name")?, name.clone())))
+            .filter_map(|(name, seen)| Some((seen.k3s_option("node-name")?, name.clone())))
             .collect(),
         is_running_by_reachable_server: seen()
-            .map(|(name, seen)| (name.clone(), seen.holding.is_running && is_own(name)))
+            .map(|(name, seen)| (name.clone(), seen.contents.is_running && is_own(name)))
             .collect(),
     })
 }

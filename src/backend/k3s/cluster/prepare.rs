@@ -1,26 +1,31 @@
 //! Writes a k3s cluster's files on a server, before k3s is installed.
 
-use super::{Decoded, UNTRANSLATE};
-use crate::backend::k3s::{directory, unit};
+use super::{DecodedK3sCluster, REMOVE_TRANSLATION_FUNCTION};
+use crate::backend::k3s::{cluster_config_dir, unit};
 use crate::core::topology::translation::nft_table_name;
 use crate::core::topology::{ClusterName, ServerName};
 use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
 /// The parts that not every server gets.
-pub(super) struct Parts {
-    pub rules: bool,
-    pub permit: bool,
+pub(super) struct OptionalWrites {
+    pub nft_rules: bool,
+    pub bootstrap_permit: bool,
     /// The mark for the guard that the cluster has an agent token, or had one.
-    pub agent_token: bool,
+    pub agent_token_marker: bool,
     /// Whether its service for silent connections has to be installed, changed or removed.
-    pub reconnect: bool,
+    pub update_reconnect_service: bool,
 }
 
 /// Writes a server's translation and puts it into place; with the permit, where it is to found.
-pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts: Parts) -> Result<(), RunError> {
+pub(super) async fn write_cluster_files(
+    host: &Host,
+    decoded: &DecodedK3sCluster,
+    server: &str,
+    parts: OptionalWrites,
+) -> Result<(), RunError> {
     let cluster = &decoded.cluster;
-    let etc = directory(&cluster.name);
+    let etc = cluster_config_dir(&cluster.name);
     let mut script = Script::new("putting addresses into place")
         .set("etc", &etc)
         .include(PRIVILEGE_FUNCTIONS)
@@ -29,16 +34,16 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
         // Records which of the cluster's servers this machine is.
         .write_file(&root_only_file(format!("{etc}/server"), server));
     if let (Some(all), Ok(name), Ok(of)) = (
-        decoded.rules().filter(|_| parts.rules),
+        decoded.translation_for_rules().filter(|_| parts.nft_rules),
         ServerName::parse(server),
         ClusterName::parse(&cluster.name),
     ) {
         script = script.line("former=$(cat \"$etc/address\" 2>/dev/null || true)");
-        for file in unit::translation(&of, &name, all, cluster.service_name()) {
+        for file in unit::translation_files(&of, &name, all, cluster.service_name()) {
             script = script.write_file(&file);
         }
         script = script
-            .set("unit", unit::name(&cluster.name))
+            .set("unit", unit::translation_unit_name(&cluster.name))
             .line("if [ $changed = 1 ]; then services_reload; fi")
             .line("service_enable \"$unit.service\" \"$unit-check.timer\"")
             .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
@@ -53,22 +58,22 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts:
         script = script
             .set("cluster", &cluster.name)
             .set("table", nft_table_name(&of))
-            .include(UNTRANSLATE)
+            .include(REMOVE_TRANSLATION_FUNCTION)
             .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
     }
-    if parts.reconnect {
-        script = decoded.reconnect().add_apply_steps(script);
+    if parts.update_reconnect_service {
+        script = decoded.reconnect_service().add_apply_steps(script);
     }
     // An import reads the first mark, and the guard the second.
     for (is_due, mark) in [
         (cluster.private_flannel == Some(true), "private-flannel"),
-        (parts.agent_token, "had-agent-token"),
+        (parts.agent_token_marker, "had-agent-token"),
     ] {
         if is_due {
             script = script.write_file(&root_only_file(format!("{etc}/{mark}"), "yes"));
         }
     }
-    if parts.permit {
+    if parts.bootstrap_permit {
         script = script
             .line("remove_files \"$etc/founded\"")
             .write_file(&root_only_file(format!("{etc}/founding-permit"), cluster.id()));

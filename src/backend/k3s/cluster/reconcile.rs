@@ -8,12 +8,12 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::Decoded;
-use super::cleanup::{Before, InUse, K3sClusterCleanup, in_use, places};
+use super::DecodedK3sCluster;
+use super::cleanup::{K3sClusterCleanup, PriorK3sCluster, TranslationUser, find_translation_user, locate_servers};
 use super::member_identity::member_identifier;
-use super::prepare::{Parts, prepare};
-use crate::backend::k3s::etcd_client::end_stale_connections;
-use crate::backend::k3s::observe::{self, Observation};
+use super::prepare::{OptionalWrites, write_cluster_files};
+use crate::backend::k3s::etcd_client::close_stale_connections;
+use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::config::distribution::Distribution as Program;
 use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
 use crate::config::model::server::servers_with_new_ssh_route;
@@ -41,52 +41,52 @@ use crate::fleet::servers::new_paths::NewPathTester;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 
 pub(crate) struct K3sClusterBackend<'a> {
-    pub previous: K3sClusterCleanup<'a>,
-    pub before: Option<&'a Before>,
-    pub decoded: &'a Decoded,
+    pub prior_cleanup: K3sClusterCleanup<'a>,
+    pub prior: Option<&'a PriorK3sCluster>,
+    pub decoded: &'a DecodedK3sCluster,
     /// The servers at a new place. `None` if the cluster is new.
-    pub moved: Option<BTreeSet<String>>,
+    pub moved_servers: Option<BTreeSet<String>>,
     /// See [`ClusterChange::readdressed_k3s_servers`].
-    pub renewed: BTreeSet<String>,
-    pub refused: OnceLock<FailedCheck>,
+    pub readdressed_servers: BTreeSet<String>,
+    pub failed_final_check: OnceLock<FailedCheck>,
     /// The last observation of each server that stays and was reached.
-    pub last_observations: Mutex<BTreeMap<String, Observation>>,
+    pub last_observations: Mutex<BTreeMap<String, K3sServerObservation>>,
 }
 
 /// The reason why the last checks refuse a change.
 pub(crate) enum FailedCheck {
-    InUse(InUse),
+    TranslationInUse(TranslationUser),
     /// These servers can't reach the member addresses that they are to get.
-    Blocked(BTreeMap<String, Ipv4Addr>),
+    MemberAddressesBlocked(BTreeMap<String, Ipv4Addr>),
     LinksDown(Vec<FailedLink>),
 }
 
 pub(crate) struct FleetObservations {
-    staying: ResultsByServer<Observation>,
-    leaving: ResultsByServer<Observation>,
+    desired_servers: ResultsByServer<K3sServerObservation>,
+    removed_servers: ResultsByServer<K3sServerObservation>,
 }
 
 /// `places` have the machines with the names of their members.
-fn observed(
-    all: &ResultsByServer<Observation>,
+fn to_decision_input(
+    all: &ResultsByServer<K3sServerObservation>,
     places: &BTreeMap<String, LocatedServer>,
 ) -> cluster::ObservationsByServer {
-    let observed = |name: &String, seen: &Observation| ObservedClusterServer {
+    let observed = |name: &String, seen: &K3sServerObservation| ObservedClusterServer {
         contents: ServerContents {
             member_data_dir: matches!(
-                seen.holding.data,
+                seen.contents.data,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
             .then(|| DEFAULT_DATA_DIR.to_owned()),
             ..ServerContents::default()
         },
-        member_is_running: seen.holding.is_running,
+        member_is_running: seen.contents.is_running,
         machine: places
             .get(name)
             .and_then(|place| place.machine.as_ref())
             .unwrap_or(&seen.machine)
             .clone(),
-        moved_aside_data_dirs: seen.aside.clone(),
+        moved_aside_data_dirs: seen.moved_aside_data_dirs.clone(),
     };
     let all = all.iter().map(|(name, seen)| match seen {
         Ok(seen) => (name.clone(), Ok(observed(name, seen))),
@@ -96,15 +96,15 @@ fn observed(
 }
 
 impl K3sClusterBackend<'_> {
-    pub(crate) fn change(&self, needs_new_permit: bool) -> ClusterChange {
+    pub(crate) fn cluster_change(&self, needs_new_permit: bool) -> ClusterChange {
         ClusterChange {
             kind: match self.decoded.translation {
                 Some(_) => ClusterKind::K3s { needs_new_permit },
                 None => ClusterKind::K3sWithoutEtcd,
             },
             token: self.decoded.cluster.id().to_owned(),
-            servers: self.places(&ResultsByServer::new()),
-            prior_state: self.before.map(|before| cluster::PriorClusterState {
+            servers: self.locate_servers(&ResultsByServer::new()),
+            prior_state: self.prior.map(|before| cluster::PriorClusterState {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
                 needs_new_permits: needs_new_permit,
@@ -113,20 +113,20 @@ impl K3sClusterBackend<'_> {
             // k3s has no preflight of the network and the disks.
             new_or_moved_servers: BTreeSet::new(),
             servers_with_new_peer_port: BTreeSet::new(),
-            changes_peer_addresses: !self.routes().is_empty(),
-            servers_with_new_ssh_address: (self.before.iter())
+            changes_peer_addresses: !self.changed_routes().is_empty(),
+            servers_with_new_ssh_address: (self.prior.iter())
                 .flat_map(|before| {
                     servers_with_new_ssh_route(&before.decoded.cluster.servers, &self.decoded.cluster.servers)
                 })
                 .collect(),
-            readdressed_k3s_servers: self.renewed.clone(),
+            readdressed_k3s_servers: self.readdressed_servers.clone(),
         }
     }
 
-    /// The pairs whose addresses change. [`Self::failed_check`] tries the links.
-    fn routes(&self) -> Vec<ChangedRoute> {
+    /// The pairs whose addresses change. [`Self::first_failed_check`] tries the links.
+    fn changed_routes(&self) -> Vec<ChangedRoute> {
         let Some((before, rules)) = self
-            .before
+            .prior
             .and_then(|before| Some((&before.decoded, before.decoded.translation.as_ref()?)))
         else {
             return Vec::new();
@@ -146,38 +146,38 @@ impl K3sClusterBackend<'_> {
         routes
     }
 
-    fn lock_observations(&self) -> MutexGuard<'_, BTreeMap<String, Observation>> {
+    fn lock_observations(&self) -> MutexGuard<'_, BTreeMap<String, K3sServerObservation>> {
         self.last_observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The servers that do without the rules for pods, and why.
-    pub(crate) fn without_rules(&self) -> BTreeMap<String, String> {
+    pub(crate) fn servers_without_pod_rules(&self) -> BTreeMap<String, String> {
         let seen = self.lock_observations();
-        let lacking = seen.iter().filter(|_| self.decoded.for_pods.is_some());
+        let lacking = seen.iter().filter(|_| self.decoded.pod_translation.is_some());
         lacking
-            .filter_map(|(name, seen)| Some((name.clone(), seen.no_nftables.clone()?)))
+            .filter_map(|(name, seen)| Some((name.clone(), seen.nftables_problem.clone()?)))
             .collect()
     }
 
     /// A server that has not been observed may have any service.
     fn has_reconnect_drift(&self, server: &str) -> bool {
-        let desired = self.decoded.reconnect();
+        let desired = self.decoded.reconnect_service();
         self.lock_observations()
             .get(server)
-            .is_none_or(|seen| desired.drift(&seen.reconnect).is_some())
+            .is_none_or(|seen| desired.drift(&seen.reconnect_service).is_some())
     }
 
     fn connections(&self) -> &Connections {
-        self.previous.connections
+        self.prior_cleanup.connections
     }
 
-    fn places(&self, observed: &ResultsByServer<Observation>) -> BTreeMap<String, LocatedServer> {
-        places(self.decoded, self.before, observed)
+    fn locate_servers(&self, observed: &ResultsByServer<K3sServerObservation>) -> BTreeMap<String, LocatedServer> {
+        locate_servers(self.decoded, self.prior, observed)
     }
 
     /// The previous cluster, with only the servers that leave.
-    fn leaving(&self) -> K3sClusterModel {
-        let mut leaving = self.previous.cluster.clone();
+    fn cluster_of_removed_servers(&self) -> K3sClusterModel {
+        let mut leaving = self.prior_cleanup.cluster.clone();
         leaving
             .servers
             .retain(|name, _| !self.decoded.cluster.servers.contains_key(name));
@@ -185,37 +185,50 @@ impl K3sClusterBackend<'_> {
     }
 
     /// Ends the links of the servers that have left. `remaining` are those that have not.
-    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
-        if let Some(before) = self.before {
+    pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
+        if let Some(before) = self.prior {
             self.decoded
-                .end_links(self.connections(), &before.decoded, self.previous.within, remaining)
+                .close_removed_servers_links(
+                    self.connections(),
+                    &before.decoded,
+                    self.prior_cleanup.connect_timeout,
+                    remaining,
+                )
                 .await;
         }
     }
 
     /// The links come last, since they are made to be checked.
-    async fn failed_check(&self) -> Option<FailedCheck> {
-        let (previous, within) = (self.before.map(|before| &before.decoded), self.previous.within);
-        if let Some(service) = in_use(self.connections(), &self.leaving(), within).await {
-            return Some(FailedCheck::InUse(service));
+    async fn first_failed_check(&self) -> Option<FailedCheck> {
+        let (previous, within) = (
+            self.prior.map(|before| &before.decoded),
+            self.prior_cleanup.connect_timeout,
+        );
+        if let Some(service) =
+            find_translation_user(self.connections(), &self.cluster_of_removed_servers(), within).await
+        {
+            return Some(FailedCheck::TranslationInUse(service));
         }
-        let blocked = self.decoded.blocked(self.connections(), previous, within).await;
+        let blocked = self
+            .decoded
+            .find_blocked_member_addresses(self.connections(), previous, within)
+            .await;
         if !blocked.is_empty() {
-            return Some(FailedCheck::Blocked(blocked));
+            return Some(FailedCheck::MemberAddressesBlocked(blocked));
         }
-        let down = self.decoded.link(self.connections(), previous, within).await;
+        let down = self.decoded.create_links(self.connections(), previous, within).await;
         (!down.is_empty()).then_some(FailedCheck::LinksDown(down))
     }
 
-    async fn observe_all(&self, of: &K3sClusterModel) -> ResultsByServer<Observation> {
+    async fn observe_servers(&self, of: &K3sClusterModel) -> ResultsByServer<K3sServerObservation> {
         run_on_each_server(
             self.connections(),
             &of.servers,
-            self.previous.within,
+            self.prior_cleanup.connect_timeout,
             false,
             |name, host| async move {
                 let seen = observe::observe(&host, &self.decoded.cluster).await?;
-                Ok(self.decoded.with_needs(name, seen))
+                Ok(self.decoded.flag_missing_fib_module(name, seen))
             },
         )
         .await
@@ -225,7 +238,7 @@ impl K3sClusterBackend<'_> {
 #[async_trait]
 impl CleanupBackend for K3sClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        self.previous.is_bootstrapped().await
+        self.prior_cleanup.is_bootstrapped().await
     }
 
     async fn clean_up(
@@ -233,7 +246,7 @@ impl CleanupBackend for K3sClusterBackend<'_> {
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        self.previous.clean_up(servers, members).await
+        self.prior_cleanup.clean_up(servers, members).await
     }
 }
 
@@ -244,14 +257,14 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     type Error = String;
 
     async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
-        let Some(before) = self.before else { return Ok(None) };
+        let Some(before) = self.prior else { return Ok(None) };
         // A previous machine may still run, and must not count as the server's healthy member.
-        let through = if self.renewed.is_empty() {
+        let through = if self.readdressed_servers.is_empty() {
             &before.decoded
         } else {
             self.decoded
         };
-        Ok(before.survey(self.connections(), through).await)
+        Ok(before.survey_members(self.connections(), through).await)
     }
 
     /// k3s lists its members by address, so a name in a peer URL identifies no server.
@@ -280,22 +293,28 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn observe(&self, _: &BTreeSet<String>) -> FleetObservations {
-        let leaving = self.leaving();
-        let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
-        self.recognise(&mut staying).await;
-        let reached = staying
+        let removed_servers = self.cluster_of_removed_servers();
+        let (mut desired_servers, removed_servers) = tokio::join!(
+            self.observe_servers(&self.decoded.cluster),
+            self.observe_servers(&removed_servers)
+        );
+        self.recognize_own_data(&mut desired_servers).await;
+        let reached = desired_servers
             .iter()
             .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
         self.lock_observations().extend(reached);
-        FleetObservations { staying, leaving }
+        FleetObservations {
+            desired_servers,
+            removed_servers,
+        }
     }
 
     fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
-        let places = self.places(&look.staying);
+        let places = self.locate_servers(&look.desired_servers);
         ObservedFleet {
-            desired_servers: observed(&look.staying, &places),
-            removed_servers: observed(&look.leaving, &places),
-            k3s_servers: observe::to_decision_input(&look.staying),
+            desired_servers: to_decision_input(&look.desired_servers, &places),
+            removed_servers: to_decision_input(&look.removed_servers, &places),
+            k3s_servers: observe::to_decision_input(&look.desired_servers),
         }
     }
 
@@ -307,35 +326,36 @@ impl Backend for K3sClusterBackend<'_> {
         let answering = member_identifier(
             self.connections(),
             self.decoded,
-            &self.places(&look.staying),
-            &look.staying,
+            &self.locate_servers(&look.desired_servers),
+            &look.desired_servers,
         );
-        match answering.zip(self.moved.as_ref()) {
+        match answering.zip(self.moved_servers.as_ref()) {
             Some((answering, moved)) => answering.find_misdirected_addresses(moved).await,
             None => BTreeMap::new(),
         }
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
-        let mut old = self.previous.cluster.clone();
+        let mut old = self.prior_cleanup.cluster.clone();
         old.servers.retain(|name, _| names.contains(name));
-        let seen = self.observe_all(&old).await;
-        observed(&seen, &self.places(&seen))
+        let seen = self.observe_servers(&old).await;
+        to_decision_input(&seen, &self.locate_servers(&seen))
     }
 
     async fn probe_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
-        let places = self.places(&look.staying);
+        let places = self.locate_servers(&look.desired_servers);
         let new_paths = NewPathTester {
             connections: self.connections(),
             servers: &self.decoded.cluster.servers,
             topology: &self.decoded.topology,
-            interface_addresses: cluster::interface_addresses(&observed(&look.staying, &places)),
-            member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.staying),
-            timeout: self.previous.within,
+            interface_addresses: cluster::interface_addresses(&to_decision_input(&look.desired_servers, &places)),
+            member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.desired_servers),
+            timeout: self.prior_cleanup.connect_timeout,
         };
         // A new machine has no member that could lose a path.
-        let has_member = |name: &String| !matches!(look.staying.get(name), Some(Ok(seen)) if !seen.holding.is_running);
-        let mut routes = self.routes();
+        let has_member =
+            |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(seen)) if !seen.contents.is_running);
+        let mut routes = self.changed_routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
         new_paths.test_routes(&routes).await
     }
@@ -345,10 +365,10 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
-        let (connections, deadline) = (self.connections(), Instant::now() + self.previous.within);
-        let stored = self.before.and_then(|before| before.decoded.translation.as_ref());
+        let (connections, deadline) = (self.connections(), Instant::now() + self.prior_cleanup.connect_timeout);
+        let stored = self.prior.and_then(|before| before.decoded.translation.as_ref());
         let close_stale =
-            || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.servers_by_member_id);
+            || close_stale_connections(connections, &self.decoded.cluster, stored, &survey.servers_by_member_id);
         close_stale().await;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
@@ -358,8 +378,10 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn run_final_checks(&self) -> bool {
-        let failed = self.failed_check().await;
-        failed.map(|failed| self.refused.get_or_init(|| failed)).is_none()
+        let failed = self.first_failed_check().await;
+        failed
+            .map(|failed| self.failed_final_check.get_or_init(|| failed))
+            .is_none()
     }
 
     async fn stop_preflight_listeners(&self, _: &FleetObservations) {}
@@ -373,22 +395,22 @@ impl Backend for K3sClusterBackend<'_> {
         _: Option<&FleetObservations>,
         permit: Option<BootstrapPermit<'_, Infallible>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
-        let without_rules = &self.without_rules();
-        let agent_token = self.decoded.cluster.agent_token_id.is_some()
+        let without_rules = &self.servers_without_pod_rules();
+        let agent_token_marker = self.decoded.cluster.agent_token_id.is_some()
             || self.lock_observations().values().any(|seen| seen.had_agent_token);
         let written = run_on_each_server(
             self.connections(),
             &self.decoded.cluster.servers,
-            self.previous.within,
+            self.prior_cleanup.connect_timeout,
             false,
             |name, host| async move {
-                let parts = Parts {
-                    rules: !without_rules.contains_key(name),
-                    permit: permit.is_some_and(|permit| permit.initial_members.contains(name)),
-                    agent_token,
-                    reconnect: self.has_reconnect_drift(name),
+                let parts = OptionalWrites {
+                    nft_rules: !without_rules.contains_key(name),
+                    bootstrap_permit: permit.is_some_and(|permit| permit.initial_members.contains(name)),
+                    agent_token_marker,
+                    update_reconnect_service: self.has_reconnect_drift(name),
                 };
-                prepare(&host, self.decoded, name, parts).await
+                write_cluster_files(&host, self.decoded, name, parts).await
             },
         );
         with_classified_failures(written.await)

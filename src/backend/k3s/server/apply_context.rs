@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::binary::K3sBinary;
 use super::errors::K3sApplyError;
-use super::install::{self, Installed};
+use super::install::{self, K3sInstallation};
 use super::model::K3sServerModel;
-use super::program::Program;
 use crate::backend::k3s::etcd_client;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
@@ -34,37 +34,37 @@ pub(crate) struct K3sServerApply<'a> {
     /// None where k3s has no etcd of its own.
     pub translation: Option<&'a AddressTranslation>,
     /// The same cluster, as the etcd client sees it.
-    pub etcd: &'a ClusterModel,
+    pub as_etcd_cluster: &'a ClusterModel,
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
-    pub size: ClusterSize,
+    pub cluster_size: ClusterSize,
     pub deadline: Instant,
     /// The object that is to have it.
-    pub claim: &'a OwnershipClaim,
+    pub ownership_claim: &'a OwnershipClaim,
     /// The version that it has run, as its state has it.
-    pub previous: Option<&'a str>,
+    pub prior_version: Option<&'a str>,
     /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
-    pub left: Option<(&'a str, &'a str)>,
-    pub restart: Restart,
+    pub expected_binary_and_checksum: Option<(&'a str, &'a str)>,
+    pub planned_restart: PlannedRestart,
 }
 
 /// What the plan says about a restart for which no file changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Restart {
-    None,
+pub(crate) enum PlannedRestart {
+    NoRestart,
     /// It shows one, which may be for the certificates.
-    Pending,
+    ShownInPlan,
     /// `restart_triggers` changes.
-    Triggered,
+    ByRestartTriggers,
 }
 
 /// One that runs.
-pub(crate) struct Up {
-    pub installed: Installed,
-    pub program: Program,
+pub(crate) struct K3sServerOutcome {
+    pub installation: K3sInstallation,
+    pub binary: K3sBinary,
     /// The servers whose connections could not be verified.
-    pub unverified: Vec<String>,
+    pub unverified_servers: Vec<String>,
 }
 
 impl K3sServerApply<'_> {
@@ -73,7 +73,7 @@ impl K3sServerApply<'_> {
     }
 
     /// The URL of the server to join through, in its own network if possible. The token says which authority to trust.
-    pub(super) async fn way_in(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
+    pub(super) async fn join_url_and_token(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
         let own = self.topology.find_server(&self.server.server).ok();
         let near = |name: &String| {
             let other = self.topology.find_server(name).ok();
@@ -97,7 +97,7 @@ impl K3sServerApply<'_> {
             else {
                 continue;
             };
-            let host = self.host(&name).await?;
+            let host = self.connect_to_server(&name).await?;
             if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
                 // The translation leads a member's address to the near end of its link.
                 let linked = self.translation.filter(|_| address.ip().is_loopback());
@@ -107,14 +107,14 @@ impl K3sServerApply<'_> {
                 return Ok((format!("https://{url}"), token));
             }
         }
-        Err(self.not_now(
+        Err(self.not_changed_error(
             "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token. Check that k3s runs on the other servers, \
              and apply again"
                 .to_owned(),
         ))
     }
 
-    pub(crate) async fn host(&self, name: &str) -> Result<Host, K3sApplyError> {
+    pub(crate) async fn connect_to_server(&self, name: &str) -> Result<Host, K3sApplyError> {
         let Some(server) = self.server.cluster.servers.get(name) else {
             return Err(K3sApplyError::Refused {
                 server: name.to_owned(),
@@ -123,73 +123,78 @@ impl K3sServerApply<'_> {
         };
         Ok(self
             .connections
-            .connect(server, self.remaining().min(QUERY_TIMEOUT * 6), false)
+            .connect(server, self.time_remaining().min(QUERY_TIMEOUT * 6), false)
             .await?)
     }
 
     /// Its own server, where steps may take all the time that is left.
-    pub(super) async fn own_host(&self) -> Result<Host, K3sApplyError> {
-        match self.host(&self.server.server).await {
-            Err(K3sApplyError::Connections(error)) => Err(K3sApplyError::Unreached(error)),
+    pub(super) async fn connect_to_own_server(&self) -> Result<Host, K3sApplyError> {
+        match self.connect_to_server(&self.server.server).await {
+            Err(K3sApplyError::ConnectionFailed(error)) => Err(K3sApplyError::OwnServerUnreachable(error)),
             reached => Ok(reached?.with_deadline(self.deadline)),
         }
     }
 
     /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
-    pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), K3sApplyError> {
+    pub(super) async fn check_clock(&self, host: &Host, seen: &K3sInstallation) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
         let Some(far_off) = SevereClockSkew::detect(host, name).await else {
             return Ok(());
         };
-        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, name).await;
+        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, name).await;
         let works = match self.etcd_client(tls.as_ref()) {
             Some(etcd_client) => etcd_client.query_status(name, QUERY_TIMEOUT).await.is_ok(),
-            None => !self.server.has_etcd() && seen.runs(),
+            None => !self.server.has_embedded_etcd() && seen.is_running(),
         };
         if works {
             Ok(())
         } else {
-            Err(K3sApplyError::Clock(far_off))
+            Err(K3sApplyError::ServerClockFarOff(far_off))
         }
     }
 
-    pub(super) fn remaining(&self) -> Duration {
+    pub(super) fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    pub(super) fn not_now(&self, why: String) -> K3sApplyError {
-        K3sApplyError::NotNow {
+    pub(super) fn not_changed_error(&self, why: String) -> K3sApplyError {
+        K3sApplyError::NotChanged {
             server: self.server.server.clone(),
             why,
-            down: Vec::new(),
+            members_down: Vec::new(),
             code: None,
         }
     }
 
     /// The other members that take no part in the cluster.
-    pub(super) async fn others_down(&self) -> Vec<DownMember> {
-        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
+    pub(super) async fn other_members_down(&self) -> Vec<DownMember> {
+        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await;
         let etcd_client = self.etcd_client(tls.as_ref());
-        let mut down = observe_member_states(etcd_client.as_ref(), self.connections, self.etcd, "k3s.service")
-            .await
-            .down_members;
+        let mut down = observe_member_states(
+            etcd_client.as_ref(),
+            self.connections,
+            self.as_etcd_cluster,
+            "k3s.service",
+        )
+        .await
+        .down_members;
         down.retain(|one| one.server != self.server.server);
         down
     }
 
-    pub(crate) async fn explain(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
+    pub(crate) async fn to_apply_error(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
         let server = self.server.server.clone();
         let code = obstacle.code();
-        let not_now = |why: String, down: Vec<DownMember>| K3sApplyError::NotNow {
+        let not_now = |why: String, members_down: Vec<DownMember>| K3sApplyError::NotChanged {
             server: self.server.server.clone(),
             why,
-            down,
+            members_down,
             code: Some(code),
         };
         match obstacle {
             ReconcileMemberError::StepFailed(error) => error,
             ReconcileMemberError::Interrupted { .. } => ConnectionError::Interrupted.into(),
-            ReconcileMemberError::TurnTimedOut(_) => K3sApplyError::Turn {
+            ReconcileMemberError::TurnTimedOut(_) => K3sApplyError::TurnNotAcquired {
                 server,
                 source: TurnError::timed_out(&self.session()),
             },
@@ -201,19 +206,19 @@ impl K3sServerApply<'_> {
                 not_now(why, Vec::new())
             }
             ReconcileMemberError::Refused(_, Some(damage)) => {
-                let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &server).await;
-                self.not_itself(tls.as_ref(), &damage).await
+                let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &server).await;
+                self.damaged_data_error(tls.as_ref(), &damage).await
             }
             ReconcileMemberError::Refused(
                 MemberRefusal::K3s(K3sChangeRefusal::BlockedByServer(server, refusal)),
                 _,
             ) => K3sApplyError::Refused { server, refusal },
             ReconcileMemberError::Refused(
-                MemberRefusal::K3s(K3sChangeRefusal::SharedOptionsDiffer(other, differences)),
+                MemberRefusal::K3s(K3sChangeRefusal::SharedOptionsDiffer(other_server, differences)),
                 _,
-            ) => K3sApplyError::Differs {
+            ) => K3sApplyError::SharedOptionsDiffer {
                 server,
-                other,
+                other_server,
                 differences,
                 code,
             },
@@ -222,12 +227,15 @@ impl K3sServerApply<'_> {
                 match self.session().once_per_run.record_refusal(&server) {
                     Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
-                        let down = self.others_down().await;
+                        let members_down = self.other_members_down().await;
                         let cause = self
-                            .unplugged()
+                            .private_network_down_error()
                             .await
                             .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
-                        not_now(reason(&refusal, &down) + &cause.unwrap_or_default(), down)
+                        not_now(
+                            k3s_refusal_message(&refusal, &members_down) + &cause.unwrap_or_default(),
+                            members_down,
+                        )
                     }
                 }
             }
@@ -237,7 +245,7 @@ impl K3sServerApply<'_> {
 }
 
 /// The text of a refusal. Some advice for `etcd_member` does not hold for k3s.
-fn reason(refusal: &MemberRefusal, down: &[DownMember]) -> String {
+fn k3s_refusal_message(refusal: &MemberRefusal, down: &[DownMember]) -> String {
     let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
     let names = if names.is_empty() {
         "the other servers".to_owned()

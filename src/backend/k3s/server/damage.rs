@@ -15,26 +15,26 @@ use crate::host::Host;
 
 impl K3sServerApply<'_> {
     /// Says what is wrong with the server's data, and what to do.
-    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> K3sApplyError {
-        let advice = self.advice(tls, damage).await;
-        K3sApplyError::Copied {
+    pub(super) async fn damaged_data_error(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> K3sApplyError {
+        let advice = self.damage_repair_advice(tls, damage).await;
+        K3sApplyError::CopiedData {
             server: self.server.server.clone(),
             advice,
         }
     }
 
     /// The way out, if damaged data has ended k3s.
-    pub(super) async fn way_out(&self, host: &Host) -> Option<String> {
+    pub(super) async fn repair_advice_from_log(&self, host: &Host) -> Option<String> {
         let damage = observe_service::read_start_log(host, "k3s.service").await.damage?;
-        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
-        Some(self.advice(tls.as_ref(), &damage).await)
+        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await;
+        Some(self.damage_repair_advice(tls.as_ref(), &damage).await)
     }
 
-    async fn advice(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> String {
+    async fn damage_repair_advice(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> String {
         let Some(etcd_client) = self.etcd_client(tls) else {
             return damage.to_string();
         };
-        let names = (self.etcd, self.server.cluster.name.as_str());
+        let names = (self.as_etcd_cluster, self.server.cluster.name.as_str());
         let of_cluster = cluster_health_checks(self.connections, names, &etcd_client);
         of_cluster.data_repair_advice(&self.server.server, damage).await
     }

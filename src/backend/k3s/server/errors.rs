@@ -18,40 +18,43 @@ use crate::host::RunError;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum K3sApplyError {
     #[error(transparent)]
-    Connections(#[from] ConnectionError),
+    ConnectionFailed(#[from] ConnectionError),
     /// Its own server was not reached, so this step changed nothing.
     #[error(transparent)]
-    Unreached(ConnectionError),
+    OwnServerUnreachable(ConnectionError),
     #[error(transparent)]
-    Run(#[from] RunError),
+    ScriptFailed(#[from] RunError),
     /// The program is not there.
     #[error("k3s could not be installed on server {server}: {why}")]
-    Binary { server: String, why: String },
+    BinaryInstallFailed { server: String, why: String },
     /// This version can't follow the one that was there.
-    #[error("server {server} has run k3s {from}, and the binary to install is k3s {to}. {refusal}")]
-    Version {
+    #[error("server {server} has run k3s {from_version}, and the binary to install is k3s {to_version}. {refusal}")]
+    VersionChangeRefused {
         server: String,
         /// The version that it has run.
-        from: String,
+        from_version: String,
         /// The version of the program.
-        to: String,
+        to_version: String,
         refusal: VersionRefusal,
     },
     /// Another server runs a version that is too far away.
     #[error(
-        "k3s {to} can't run in one cluster with server {other}, which runs {runs}: {refusal}. k3s was not started or restarted."
+        "k3s {desired_version} can't run in one cluster with server {other_server}, which runs {other_version}: {refusal}. k3s was not started or restarted."
     )]
-    Skew {
-        to: String,
-        other: String,
-        runs: String,
+    VersionSkew {
+        desired_version: String,
+        other_server: String,
+        other_version: String,
         refusal: VersionRefusal,
     },
-    #[error("server {server} {need}.")]
-    Lacks { server: String, need: StartRequirement },
+    #[error("server {server} {requirement}.")]
+    RequirementMissing {
+        server: String,
+        requirement: StartRequirement,
+    },
     /// The token is not the cluster's.
     #[error("{0}.")]
-    Token(#[from] TokenMismatch),
+    WrongToken(#[from] TokenMismatch),
     #[error("server {server} {refusal}.")]
     Refused {
         /// The server that is in the way.
@@ -60,57 +63,57 @@ pub(crate) enum K3sApplyError {
     },
     /// Its data is another server's, or another server has its data.
     #[error("server {server}: {advice}")]
-    Copied {
+    CopiedData {
         server: String,
         /// The explanation, the repair, and whether that is safe now.
         advice: String,
     },
-    #[error("server {server} was not changed: {why}.{}", unhealthy_members_paragraph(.down))]
-    NotNow {
+    #[error("server {server} was not changed: {why}.{}", unhealthy_members_paragraph(.members_down))]
+    NotChanged {
         server: String,
         why: String,
         /// The members that it waits for.
-        down: Vec<DownMember>,
+        members_down: Vec<DownMember>,
         /// The code of the obstacle, unless a step failed.
         code: Option<&'static str>,
     },
     /// k3s would not have it join.
     #[error(
-        "server {server} did not join, because its options differ: {}, which is the value on server {other}. k3s refuses a server whose \
+        "server {server} did not join, because its options differ: {}, which is the value on server {other_server}. k3s refuses a server whose \
          options differ from the cluster's. If the other servers have restarted with the new options by now, apply again. If not, revert that \
          change and apply, so that this server joins. Then make the change in a second apply",
         format_differences(.differences)
     )]
-    Differs {
+    SharedOptionsDiffer {
         server: String,
         /// One that is in.
-        other: String,
+        other_server: String,
         differences: Vec<OptionDifference>,
         /// The code of the refusal.
         code: &'static str,
     },
     /// The clock of its server is far off.
     #[error("k3s was not changed: {0}. Then apply again")]
-    Clock(SevereClockSkew),
+    ServerClockFarOff(SevereClockSkew),
     /// It was not its turn.
     #[error("server {server} was not changed: {source}{}", .source.longer_timeout_advice())]
-    Turn { server: String, source: TurnError },
+    TurnNotAcquired { server: String, source: TurnError },
     /// The service failed, or did not become ready.
-    #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]
+    #[error("k3s on server {server} {failure}. The last lines of its log:\n{log}")]
     NotReady {
         server: String,
         /// How it failed, as the end of a sentence.
-        what: String,
+        failure: String,
         /// From the journal.
         log: String,
     },
     /// The cluster's etcd did not do what was asked.
-    #[error("{what} did not succeed for server {server}: {last}")]
-    Membership {
+    #[error("{operation} did not succeed for server {server}: {last_error}")]
+    MembershipChangeFailed {
         server: String,
         /// The operation that was tried.
-        what: &'static str,
-        last: Box<EtcdClientError>,
+        operation: &'static str,
+        last_error: Box<EtcdClientError>,
     },
     /// Some directed pairs are not connected.
     #[error(
@@ -118,14 +121,14 @@ pub(crate) enum K3sApplyError {
          and apply again.",
         .0.join("\n")
     )]
-    Pairs(Vec<String>),
+    PeersNotConnected(Vec<String>),
     /// The private address of these servers is on no interface that is up.
     #[error(
         "k3s is running, but not all etcd members reach each other. The private network is down on {}: no interface that is up has the \
          private_address there. Check `ip -brief address` there, bring that interface up, and apply again.",
         .0.join(", ")
     )]
-    Unplugged(Vec<String>),
+    PrivateNetworkDown(Vec<String>),
 }
 
 fn format_differences(differences: &[OptionDifference]) -> String {
@@ -135,25 +138,28 @@ fn format_differences(differences: &[OptionDifference]) -> String {
 
 impl K3sApplyError {
     /// Whether its own server was not reached, and this step changed nothing.
-    pub(crate) fn is_unreached(&self) -> bool {
-        matches!(self, Self::Unreached(ConnectionError::Connect(_)))
+    pub(crate) fn own_server_is_unreachable(&self) -> bool {
+        matches!(self, Self::OwnServerUnreachable(ConnectionError::Connect(_)))
     }
 
     /// The code of the refusal or obstacle behind this error.
     pub(crate) fn code(&self) -> &'static str {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
-            Self::Version { refusal: misstep, .. } | Self::Skew { refusal: misstep, .. } => return misstep.into(),
-            Self::Lacks { need, .. } => return need.into(),
-            Self::Token(mismatch) => return mismatch.into(),
-            Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
-            Self::Clock(_) => return ClockRefusalCode::ServerClockFarOff.into(),
-            Self::Copied { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
-            Self::Turn {
+            Self::VersionChangeRefused { refusal: misstep, .. } | Self::VersionSkew { refusal: misstep, .. } => {
+                return misstep.into();
+            }
+            Self::RequirementMissing { requirement, .. } => return requirement.into(),
+            Self::WrongToken(mismatch) => return mismatch.into(),
+            Self::NotChanged { code: Some(code), .. } | Self::SharedOptionsDiffer { code, .. } => return code,
+            Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
+            Self::CopiedData { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
+            Self::TurnNotAcquired {
                 source: TurnError::TimedOut(_) | TurnError::BlockedByUnhealthyMember(_),
                 ..
             } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
-            Self::Connections(ConnectionError::Interrupted) | Self::Unreached(ConnectionError::Interrupted) => {
+            Self::ConnectionFailed(ConnectionError::Interrupted)
+            | Self::OwnServerUnreachable(ConnectionError::Interrupted) => {
                 ReconcileMemberError::Interrupted { is_running: false }
             }
             other => ReconcileMemberError::StepFailed(other),
@@ -168,14 +174,14 @@ mod tests {
 
     #[test]
     fn a_refused_version_or_token_has_its_own_code() {
-        let version = K3sApplyError::Version {
+        let version = K3sApplyError::VersionChangeRefused {
             server: "a1".to_owned(),
-            from: "v1.33.8".to_owned(),
-            to: "v1.32.9".to_owned(),
+            from_version: "v1.33.8".to_owned(),
+            to_version: "v1.32.9".to_owned(),
             refusal: VersionRefusal::Downgrade,
         };
         assert_eq!(version.code(), "k3s-version-downgrade");
-        let token = K3sApplyError::Token(TokenMismatch::UnknownToCluster);
+        let token = K3sApplyError::WrongToken(TokenMismatch::UnknownToCluster);
         assert_eq!(token.code(), "k3s-token-not-rotated");
     }
 }

@@ -1,22 +1,22 @@
 //! Observes and sets the interfaces of flannel on a server. [`crate::core::membership::k3s::flannel`] decides.
 
-use super::model::{K3sServerModel, shared};
+use super::model::{K3sServerModel, parse_shared_options};
 use crate::core::membership::k3s::flannel::{NetworkInterfaces, desired_flannel_iface, outdated_interfaces};
 use crate::host::{FileSpec, Fragment, Output, Script};
 
 /// The interface is known only on the server, so it is not among the options that a plan renders.
-const FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml";
+const FLANNEL_CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml";
 const OBSERVE_INTERFACES_SCRIPT: Fragment = Fragment::commands(include_str!("flannel.sh"), &[]);
 
 pub(super) fn add_observe_steps(script: Script, server: &K3sServerModel) -> Script {
     let place = server.cluster.servers.get(&server.server);
     script
         .set("private", place.map_or("", |place| place.private_address.as_str()))
-        .set("flannel_file", FILE)
+        .set("flannel_file", FLANNEL_CONFIG_FILE)
         .include(OBSERVE_INTERFACES_SCRIPT)
 }
 
-pub(super) fn interfaces(output: &Output) -> NetworkInterfaces {
+pub(super) fn parse_interfaces(output: &Output) -> NetworkInterfaces {
     let is_name = |name: &&str| {
         (1..16).contains(&name.len())
             && name
@@ -33,9 +33,13 @@ pub(super) fn interfaces(output: &Output) -> NetworkInterfaces {
 }
 
 /// The value of `flannel-iface` that keeps this server's pods on the private network, if they need one.
-pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a NetworkInterfaces) -> Option<&'a str> {
+pub(crate) fn needed_interface<'a>(
+    server: &K3sServerModel,
+    configuration: &str,
+    seen: &'a NetworkInterfaces,
+) -> Option<&'a str> {
     let is_chosen = server.config.iter().any(|config| config.contains_key("flannel-iface"));
-    desired_flannel_iface(&shared(configuration), is_chosen, seen).filter(|_| server.has_agent())
+    desired_flannel_iface(&parse_shared_options(configuration), is_chosen, seen).filter(|_| server.runs_agent())
 }
 
 /// The value that the provider writes.
@@ -44,22 +48,25 @@ pub(crate) fn interface_to_write<'a>(
     configuration: &str,
     seen: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
-    needed(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
+    needed_interface(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
 }
 
-pub(super) fn write(script: Script, interface: Option<&str>) -> Script {
+pub(super) fn add_write_interface_steps(script: Script, interface: Option<&str>) -> Script {
     match interface {
         Some(name) => {
             let text = format!("# Managed by Terraform.\nflannel-iface: \"{name}\"\n");
-            script.write_file(&FileSpec::owned_by_root(FILE, 0o600, text))
+            script.write_file(&FileSpec::owned_by_root(FLANNEL_CONFIG_FILE, 0o600, text))
         }
-        None => script.line(format!("remove_files {FILE}")),
+        None => script.line(format!("remove_files {FLANNEL_CONFIG_FILE}")),
     }
 }
 
 /// Deletes the interfaces of the backend that k3s ran with before, if it gets another one. k3s has to be stopped.
-pub(super) fn delete_outdated(script: Script, configuration: &str, before: Option<&str>) -> Script {
-    let outdated = outdated_interfaces(&shared(configuration), before.map(shared).as_ref());
+pub(super) fn add_delete_old_interfaces_steps(script: Script, configuration: &str, before: Option<&str>) -> Script {
+    let outdated = outdated_interfaces(
+        &parse_shared_options(configuration),
+        before.map(parse_shared_options).as_ref(),
+    );
     outdated.into_iter().fold(script, |script, name| {
         script.line(format!(
             "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin ip link delete {name} 2>/dev/null || true"

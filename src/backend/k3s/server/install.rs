@@ -6,9 +6,12 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 use super::flannel;
-use super::model::{AGENT_TOKEN, CONFIGURATION, K3sServerModel, TOKEN};
+use super::model::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use crate::ambient::clock;
-use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
+use crate::backend::k3s::{
+    BINARY_INFO_FUNCTIONS, DATASTORE_CA_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, REPORT_K3S_FUNCTIONS,
+    cluster_config_dir, unit,
+};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
@@ -22,55 +25,57 @@ use crate::host::{
     FileSpec, Fragment, Host, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, Secret, ServiceState,
 };
 
-pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment =
-    Fragment::functions(include_str!("place.sh"), &[PATH_CHECK_FUNCTIONS, INSTALLED]);
+pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment = Fragment::functions(
+    include_str!("place.sh"),
+    &[PATH_CHECK_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS],
+);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("look.sh"),
     &[
         AWAIT_START_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
         REPORT_WAL_HEAD_FUNCTION,
-        PROBES,
-        PROGRAM,
+        REPORT_K3S_FUNCTIONS,
+        BINARY_INFO_FUNCTIONS,
         RESOLVE_BINARY_PATH_FUNCTION,
-        TRUST,
+        DATASTORE_CA_FUNCTIONS,
     ],
 );
 const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION]);
-const STOP_JOINING: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
+const CANCEL_JOIN_SCRIPT: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Installed {
+pub(crate) struct K3sInstallation {
     pub configuration: Option<String>,
     /// The unit and what it starts.
-    pub files: (Option<String>, Option<String>),
-    pub binary: Option<String>,
+    pub unit_and_guard: (Option<String>, Option<String>),
+    pub binary_path: Option<String>,
     /// The version that the requested program reports.
     pub version: Option<String>,
     /// The SHA-256 of that program.
-    pub sum: Option<String>,
+    pub binary_checksum: Option<String>,
     /// A path of that program that users other than root can change.
-    pub loose: Option<String>,
+    pub non_root_writable_path: Option<String>,
     /// The service's state, as systemd names it.
-    pub active: Option<String>,
+    pub service_active_state: Option<String>,
     /// Whether systemd starts it again and again.
-    pub ends_again: bool,
+    pub is_crash_looping: bool,
     /// The object of Terraform's that it belongs to.
-    pub object: Option<TerraformObjectId>,
+    pub owning_object: Option<TerraformObjectId>,
     /// It was to be restarted, and was not.
-    pub pending: bool,
+    pub restart_pending: bool,
     /// Its member was removed from the cluster, as k3s itself reports.
-    pub removed: bool,
+    pub member_was_removed: bool,
     /// The purpose and expiry time of each expired certificate of its etcd.
-    pub ended: BTreeMap<&'static str, OffsetDateTime>,
-    pub expiring: Option<ExpiringCertificates>,
+    pub expired_certificates: BTreeMap<&'static str, OffsetDateTime>,
+    pub expiring_certificates: Option<ExpiringCertificates>,
     /// Whether it has a write-ahead log of etcd.
     pub has_data: bool,
     pub runs_without_wal: bool,
     /// The ID of the member whose data it has.
-    pub data_id: Option<u64>,
+    pub member_id_in_data: Option<u64>,
     /// Whether it has the password of its node.
-    pub node_password: bool,
+    pub has_node_password: bool,
     /// The configuration for `kubectl`.
     pub kubeconfig: Option<Secret>,
     /// The token with the authority's checksum.
@@ -78,52 +83,58 @@ pub(crate) struct Installed {
     /// The agent token that its options name.
     pub agent_token: Option<Secret>,
     /// Whether its file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
-    pub encryption_without_key: bool,
+    pub encryption_config_lacks_key: bool,
     pub interfaces: NetworkInterfaces,
 }
 
-impl Installed {
-    pub(crate) fn service(&self) -> ServiceState<'_> {
-        ServiceState::from_active_state(self.active.as_deref())
+impl K3sInstallation {
+    pub(crate) fn service_state(&self) -> ServiceState<'_> {
+        ServiceState::from_active_state(self.service_active_state.as_deref())
     }
 
     /// Whether k3s runs, or is being started.
-    pub(crate) fn runs(&self) -> bool {
-        self.service().is_active_or_reloading() || self.service().is_starting()
+    pub(crate) fn is_running(&self) -> bool {
+        self.service_state().is_active_or_reloading() || self.service_state().is_starting()
     }
 
-    pub(crate) fn is_nothing(&self) -> bool {
-        self.binary.is_none() && self.configuration.is_none()
+    pub(crate) fn was_never_installed(&self) -> bool {
+        self.binary_path.is_none() && self.configuration.is_none()
     }
 
     /// Whether what runs there has exactly this. The guard is read at each start: another one needs no restart.
-    pub(crate) fn is(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
-        let unit = unit::k3s(&server.cluster.name, server.has_etcd());
+    pub(crate) fn matches_desired(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
+        let unit = unit::render_k3s_unit(&server.cluster.name, server.has_embedded_etcd());
         self.configuration.as_deref() == Some(configuration)
-            && self.binary.as_deref() == Some(binary)
-            && self.files.0.as_ref() == Some(&unit)
+            && self.binary_path.as_deref() == Some(binary)
+            && self.unit_and_guard.0.as_ref() == Some(&unit)
             && self.interfaces.written_flannel_iface.as_deref()
                 == flannel::interface_to_write(server, configuration, &self.interfaces)
     }
 
     /// Whether it runs, and a restart changes what it runs with.
-    pub(super) fn is_to_be_restarted(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
-        self.runs() && (self.pending || !self.ended.is_empty() || !self.is(server, configuration, binary))
+    pub(super) fn needs_restart(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
+        self.is_running()
+            && (self.restart_pending
+                || !self.expired_certificates.is_empty()
+                || !self.matches_desired(server, configuration, binary))
     }
 
     /// Whether a restart is due for its certificates.
-    pub(crate) fn is_to_renew(&self) -> bool {
-        self.runs() && self.expiring.is_some_and(|expiring| !expiring.restart_did_not_renew)
+    pub(crate) fn needs_restart_to_renew_certs(&self) -> bool {
+        self.is_running()
+            && self
+                .expiring_certificates
+                .is_some_and(|expiring| !expiring.restart_did_not_renew)
     }
 
     /// Whether the program is another than the one with this SHA-256.
-    pub(crate) fn has_another_program(&self, left: Option<&str>) -> bool {
-        self.sum.is_some() && left.is_some() && self.sum.as_deref() != left
+    pub(crate) fn binary_checksum_differs(&self, left: Option<&str>) -> bool {
+        self.binary_checksum.is_some() && left.is_some() && self.binary_checksum.as_deref() != left
     }
 
     /// Whether the guard is an earlier one.
-    pub(super) fn has_old_guard(&self, cluster: &str) -> bool {
-        self.files.1.is_some() && self.files.1 != Some(unit::guard(cluster))
+    pub(super) fn has_outdated_guard(&self, cluster: &str) -> bool {
+        self.unit_and_guard.1.is_some() && self.unit_and_guard.1 != Some(unit::render_guard(cluster))
     }
 }
 
@@ -135,18 +146,18 @@ pub(crate) async fn observe_installation(
     host: &Host,
     server: &K3sServerModel,
     wanted: &str,
-) -> Result<Installed, RunError> {
+) -> Result<K3sInstallation, RunError> {
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
         .set("wanted", wanted)
         .set("head", wal::HEAD_LEN.to_string())
         .include(OBSERVE_SCRIPT);
-    Ok(installed(
+    Ok(parse_installation(
         &host.run_checked(&flannel::add_observe_steps(script, server)).await?,
     ))
 }
 
-fn installed(output: &Output) -> Installed {
+fn parse_installation(output: &Output) -> K3sInstallation {
     let text = |key| output.multiline_value(key).map(str::to_owned);
     let certificates = [
         ("peers", output.multiline_value("certificate-peer")),
@@ -161,57 +172,57 @@ fn installed(output: &Output) -> Installed {
     let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
     let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
-    Installed {
-        expiring: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
-        ended: expired_by_purpose(certificates, clock::now()),
+    K3sInstallation {
+        expiring_certificates: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
+        expired_certificates: expired_by_purpose(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
         has_data: output.value("log-head").is_some(),
-        data_id: output.value("log-head").and_then(wal::member_id_from_hex),
+        member_id_in_data: output.value("log-head").and_then(wal::member_id_from_hex),
         configuration: text("options"),
-        files: (text("unit"), text("guard")),
-        binary: output.value("binary").map(str::to_owned),
+        unit_and_guard: (text("unit"), text("guard")),
+        binary_path: output.value("binary").map(str::to_owned),
         version: output.value("version").map(str::to_owned),
-        sum: output.value("sum").filter(|sum| !sum.is_empty()).map(str::to_owned),
-        loose: output
+        binary_checksum: output.value("sum").filter(|sum| !sum.is_empty()).map(str::to_owned),
+        non_root_writable_path: output
             .value("loose")
             .filter(|loose| !loose.is_empty())
             .map(str::to_owned),
-        active: service.active_state().map(str::to_owned),
-        ends_again: service.is_starting() && service.was_restarted_often(),
-        object: output.value("object").and_then(TerraformObjectId::parse),
-        pending: output.value("pending").is_some(),
-        node_password: output.value("node-password").is_some(),
-        removed: output.value("removed").is_some(),
+        service_active_state: service.active_state().map(str::to_owned),
+        is_crash_looping: service.is_starting() && service.was_restarted_often(),
+        owning_object: output.value("object").and_then(TerraformObjectId::parse),
+        restart_pending: output.value("pending").is_some(),
+        has_node_password: output.value("node-password").is_some(),
+        member_was_removed: output.value("removed").is_some(),
         kubeconfig: text("kubeconfig").map(Secret::new),
         join_token: text("join-token").map(|token| Secret::new(token.trim())),
         agent_token: text("agent-token").map(|token| Secret::new(token.trim())),
-        encryption_without_key: output.value("encryption-without-key").is_some(),
-        interfaces: flannel::interfaces(output),
+        encryption_config_lacks_key: output.value("encryption-without-key").is_some(),
+        interfaces: flannel::parse_interfaces(output),
     }
 }
 
 /// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
-pub(crate) fn has_failed(output: &Output) -> bool {
+pub(crate) fn service_has_failed(output: &Output) -> bool {
     let service = ServiceState::main_unit(output);
     service.has_failed() || (!service.is_active() && service.restart_count().is_some_and(|count| count >= 4))
 }
 
 /// Has the next apply restart k3s, whatever becomes of this one.
-pub(super) fn to_be_restarted(cluster: &str) -> Script {
+pub(super) fn mark_restart_pending_script(cluster: &str) -> Script {
     Script::new("noting that k3s has to be restarted")
-        .set("etc", directory(cluster))
+        .set("etc", cluster_config_dir(cluster))
         .include(PRIVILEGE_FUNCTIONS)
         .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then write_text \"$etc/restart-pending\" ''; fi")
 }
 
 /// A version as k3s writes it, with a "v" in front.
-pub(crate) fn version_text(text: &str) -> String {
+pub(crate) fn with_v_prefix(text: &str) -> String {
     format!("v{}", text.trim_start_matches('v'))
 }
 
 /// The right of a server without data to start.
 #[derive(Clone, Debug)]
-pub(super) enum Permit {
+pub(super) enum StartPermit {
     /// None: it has data, or needs none.
     None,
     Bootstrap,
@@ -220,16 +231,16 @@ pub(super) enum Permit {
 }
 
 /// Comes before the removal of the server's member. Otherwise a k3s without data would add itself again at once, by its joining permit.
-pub(super) fn stop_joining(cluster: &str) -> Script {
+pub(super) fn cancel_join_script(cluster: &str) -> Script {
     Script::new("keeping k3s from joining by itself")
-        .set("etc", directory(cluster))
+        .set("etc", cluster_config_dir(cluster))
         .set("data", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
-        .include(STOP_JOINING)
+        .include(CANCEL_JOIN_SCRIPT)
 }
 
 /// Brings the guard up to date, which the next start reads.
-pub(super) fn guard(cluster: &str) -> Script {
-    let etc = directory(cluster);
+pub(super) fn update_guard_script(cluster: &str) -> Script {
+    let etc = cluster_config_dir(cluster);
     Script::new("writing what starts k3s")
         .include(PRIVILEGE_FUNCTIONS)
         .set("etc", &etc)
@@ -237,30 +248,30 @@ pub(super) fn guard(cluster: &str) -> Script {
         .write_file(&FileSpec::owned_by_root(
             format!("{etc}/guard"),
             0o755,
-            unit::guard(cluster),
+            unit::render_guard(cluster),
         ))
 }
 
 /// The tokens that a start writes.
 #[derive(Clone, Copy)]
-pub(super) struct Tokens<'a> {
+pub(super) struct StartTokens<'a> {
     /// `None` leaves the server's token as it is.
-    pub server: Option<&'a Secret>,
-    pub agent: Option<&'a Secret>,
+    pub server_token: Option<&'a Secret>,
+    pub agent_token: Option<&'a Secret>,
 }
 
 /// Files, permits and start, in one script. A running k3s is restarted.
-pub(super) fn start(
+pub(super) fn install_and_start_script(
     server: &K3sServerModel,
     configuration: &str,
-    seen: &Installed,
+    seen: &K3sInstallation,
     binary: &str,
-    tokens: Tokens<'_>,
-    permit: &Permit,
+    tokens: StartTokens<'_>,
+    permit: &StartPermit,
     object: Option<FileSpec>,
 ) -> Script {
     let cluster = &server.cluster.name;
-    let etc = directory(cluster);
+    let etc = cluster_config_dir(cluster);
     let mut script = Script::new("starting k3s")
         .extend_timeout(Duration::from_secs(180))
         .set("etc", &etc)
@@ -272,78 +283,86 @@ pub(super) fn start(
         .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"");
     // Before the options that name it.
     let agent_file = server.agent_token_file();
-    if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent) {
+    if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent_token) {
         script = script.write_file(&FileSpec::owned_by_root(file, 0o600, format!("{}\n", token.expose())));
     }
-    script = flannel::write(script, flannel::interface_to_write(server, configuration, &seen.interfaces))
-        .write_file(&FileSpec::owned_by_root(CONFIGURATION, 0o600, configuration))
+    script = flannel::add_write_interface_steps(script, flannel::interface_to_write(server, configuration, &seen.interfaces))
+        .write_file(&FileSpec::owned_by_root(CONFIG_FILE, 0o600, configuration))
         .write_file(&FileSpec::owned_by_root(
             crate::host::unit::unit_path("k3s.service"),
             0o644,
-            unit::k3s(cluster, server.has_etcd()),
+            unit::render_k3s_unit(cluster, server.has_embedded_etcd()),
         ))
-        .write_file(&FileSpec::owned_by_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
+        .write_file(&FileSpec::owned_by_root(format!("{etc}/guard"), 0o755, unit::render_guard(cluster)))
         .include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; label_k3s \"$binary\"; write_text \"$etc/binary\" \"$binary\"")
         .set("agent_file", agent_file.unwrap_or_default())
         .line(format!(
-            "for file in {AGENT_TOKEN}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
+            "for file in {AGENT_TOKEN_FILE_PREFIX}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
         ));
-    if let Some(token) = tokens.server {
-        script = script.write_file(&FileSpec::owned_by_root(TOKEN, 0o600, format!("{}\n", token.expose())));
+    if let Some(token) = tokens.server_token {
+        script = script.write_file(&FileSpec::owned_by_root(
+            TOKEN_FILE,
+            0o600,
+            format!("{}\n", token.expose()),
+        ));
     } else {
         // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
         script = script
-            .set("given", TOKEN)
+            .set("given", TOKEN_FILE)
             .set("stored", format!("{DEFAULT_DATA_DIR}/server/token"))
             .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#);
     }
     if let Some(object) = object {
         script = script.write_file(&object);
     }
-    if let Some(expiring) = seen.expiring {
+    if let Some(expiring) = seen.expiring_certificates {
         script = script.write_file(&FileSpec::owned_by_root(
             format!("{etc}/restarted-with"),
             0o644,
             format!("{}\n", expiring.earliest_expiry),
         ));
     }
-    if !server.has_etcd() {
+    if !server.has_embedded_etcd() {
         script = script.write_file(&FileSpec::owned_by_root(format!("{etc}/external"), 0o644, ""));
     }
     script = match permit {
-        Permit::None => script,
-        Permit::Bootstrap => script
-            .line("remove_files \"$etc/joining-permit\"")
-            .write_file(&FileSpec::owned_by_root(
-                format!("{etc}/founding-permit"),
-                0o600,
-                format!("{}\n", server.cluster.id()),
-            )),
-        Permit::Join(url) => script
-            .line("remove_files \"$etc/founding-permit\"")
-            .write_file(&FileSpec::owned_by_root(
-                format!("{etc}/joining-permit"),
-                0o600,
-                format!("server: {url}\n"),
-            )),
+        StartPermit::None => script,
+        StartPermit::Bootstrap => {
+            script
+                .line("remove_files \"$etc/joining-permit\"")
+                .write_file(&FileSpec::owned_by_root(
+                    format!("{etc}/founding-permit"),
+                    0o600,
+                    format!("{}\n", server.cluster.id()),
+                ))
+        }
+        StartPermit::Join(url) => {
+            script
+                .line("remove_files \"$etc/founding-permit\"")
+                .write_file(&FileSpec::owned_by_root(
+                    format!("{etc}/joining-permit"),
+                    0o600,
+                    format!("server: {url}\n"),
+                ))
+        }
     };
     script = script
         .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
         .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true");
-    if let Permit::Join(_) = permit {
+    if let StartPermit::Join(_) = permit {
         script = script
             .set("stamp", file_name_timestamp())
             .include(MOVE_OLD_CAS_ASIDE_SCRIPT);
     }
-    flannel::delete_outdated(script, configuration, seen.configuration.as_deref())
+    flannel::add_delete_old_interfaces_steps(script, configuration, seen.configuration.as_deref())
         .line("service_begin start k3s.service")
 }
 
 /// The administrator's kubeconfig. `None` if k3s has not run.
-pub(crate) async fn kubeconfig(host: &Host) -> Result<Option<String>, RunError> {
+pub(crate) async fn read_kubeconfig(host: &Host) -> Result<Option<String>, RunError> {
     let script = Script::new("reading the kubeconfig").line("tell_file kubeconfig /etc/rancher/k3s/k3s.yaml");
     Ok(host
         .run_checked(&script)

@@ -1,16 +1,16 @@
 //! Observes and changes k3s on one server.
 
 pub(crate) mod apply_context;
+pub(crate) mod binary;
+mod compatibility;
 pub(crate) mod damage;
 pub(crate) mod errors;
-mod fitting;
 pub(crate) mod flannel;
 pub(crate) mod install;
-pub(crate) mod leave;
 pub(crate) mod model;
 mod perform;
-pub(crate) mod program;
 pub(crate) mod release;
+pub(crate) mod removal;
 mod steps;
 
 /// The name of a k3s server in this process. It is the same for each of its objects.

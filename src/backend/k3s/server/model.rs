@@ -10,11 +10,11 @@ use crate::core::topology::{AddressTranslation, Server, ServerName, Topology};
 use crate::etcd::yaml;
 
 impl K3sServerModel {
-    pub fn has_etcd(&self) -> bool {
+    pub fn has_embedded_etcd(&self) -> bool {
         self.cluster.datastore.is_none()
     }
 
-    pub fn has_agent(&self) -> bool {
+    pub fn runs_agent(&self) -> bool {
         let off = self.config.as_ref().and_then(|config| config.get("disable-agent"));
         off.is_none_or(|off| off != "true")
     }
@@ -23,23 +23,23 @@ impl K3sServerModel {
     pub fn agent_token_file(&self) -> Option<String> {
         let id = self.cluster.agent_token_id.as_ref()?;
         let id: String = id.chars().filter(char::is_ascii_alphanumeric).collect();
-        Some(format!("{AGENT_TOKEN}{id}"))
+        Some(format!("{AGENT_TOKEN_FILE_PREFIX}{id}"))
     }
 
     /// The name of its Kubernetes node.
-    pub fn node(&self) -> &str {
+    pub fn node_name(&self) -> &str {
         let named = self.config.as_ref().and_then(|config| config.get("node-name"));
         named.map_or(self.server.as_str(), String::as_str)
     }
 }
 
 /// Where the program is on the server, for this checksum.
-pub(super) fn installed_at(sha256: &str) -> String {
+pub(super) fn binary_path_for_checksum(sha256: &str) -> String {
     format!("/usr/local/lib/etcd-k3s/{}/k3s", sha256.get(..16).unwrap_or(sha256))
 }
 
 /// Options that this provider sets, or that would break what it does.
-pub(crate) const OWNED: &[(&str, &str)] = &[
+pub(crate) const RESERVED_OPTIONS: &[(&str, &str)] = &[
     ("token", "the token comes from the cluster"),
     ("token-file", "the token comes from the cluster"),
     (
@@ -119,7 +119,7 @@ pub(crate) const OWNED: &[(&str, &str)] = &[
 ];
 
 /// The file with k3s' options, without secrets. `None` if the server is not in the topology.
-pub(crate) fn configuration(
+pub(crate) fn render_config(
     server: &K3sServerModel,
     topology: &Topology,
     translation: Option<&AddressTranslation>,
@@ -134,9 +134,9 @@ pub(crate) fn configuration(
     let mut set = |option: &str, value: String| {
         options.insert(option.to_owned(), vec![value]);
     };
-    set("node-name", server.node().to_owned());
+    set("node-name", server.node_name().to_owned());
     set("node-ip", own);
-    set("token-file", TOKEN.to_owned());
+    set("token-file", TOKEN_FILE.to_owned());
     if let Some(file) = server.agent_token_file() {
         set("agent-token-file", file);
     }
@@ -175,7 +175,7 @@ pub(crate) fn configuration(
     let names: Vec<IpAddr> = translation.map_or_else(|| own(place), |all| all.subject_alternative_names(&name));
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
     for (option, value) in server.config.iter().flatten() {
-        let values = listed(value);
+        let values = parse_list_or_single(value);
         if option == "tls-san" {
             names.extend(
                 values
@@ -210,12 +210,12 @@ pub(crate) fn configuration(
     for (option, values) in options {
         match values.as_slice() {
             [one] if option != "tls-san" => {
-                let _ = writeln!(text, "{option}: {}", yaml(one));
+                let _ = writeln!(text, "{option}: {}", quote_yaml(one));
             }
             all => {
                 let _ = writeln!(text, "{option}:");
                 for one in all {
-                    let _ = writeln!(text, "- {}", yaml(one));
+                    let _ = writeln!(text, "- {}", quote_yaml(one));
                 }
             }
         }
@@ -223,25 +223,25 @@ pub(crate) fn configuration(
     Some(text)
 }
 
-pub(super) const TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.token";
+pub(super) const TOKEN_FILE: &str = "/etc/rancher/k3s/etcd-k3s.token";
 /// The beginning of the path of each agent token.
-pub(crate) const AGENT_TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.agent-token.";
-pub(super) const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
+pub(crate) const AGENT_TOKEN_FILE_PREFIX: &str = "/etc/rancher/k3s/etcd-k3s.agent-token.";
+pub(super) const CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
 /// The shared options in a configuration file.
-pub(crate) fn shared(configuration: &str) -> SharedOptions {
-    SharedOptions::from_config(&read(configuration))
+pub(crate) fn parse_shared_options(configuration: &str) -> SharedOptions {
+    SharedOptions::from_config(&parse_options(configuration))
 }
 
 /// The names of the options in which two configuration files differ.
 pub(crate) fn changed_options(before: &str, after: &str) -> Vec<String> {
-    let (before, after) = (read(before), read(after));
+    let (before, after) = (parse_options(before), parse_options(after));
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
     changed.cloned().collect()
 }
 
-fn read(configuration: &str) -> BTreeMap<String, Vec<String>> {
+fn parse_options(configuration: &str) -> BTreeMap<String, Vec<String>> {
     let options = yaml::parse_options(configuration).unwrap_or_default();
     let text = |value: &serde_json::Value| match value {
         serde_json::Value::String(text) => text.clone(),
@@ -258,28 +258,30 @@ fn read(configuration: &str) -> BTreeMap<String, Vec<String>> {
 }
 
 /// The `config` of a server with this file of options. `plain` is the file that the server would have without a `config`.
-pub(crate) fn further_options(configuration: &str, plain: &str) -> BTreeMap<String, String> {
-    let plain = read(plain);
-    let owned = |option: &str| OWNED.iter().any(|(owned, _)| *owned == option);
-    let further = read(configuration).into_iter().filter_map(|(option, mut values)| {
-        let before = plain.get(&option);
-        if option == "tls-san" {
-            values.retain(|value| before.is_none_or(|before| !before.contains(value)));
-        }
-        if owned(&option) || values.is_empty() || before == Some(&values) {
-            return None;
-        }
-        let text = match values.as_slice() {
-            [one] => one.clone(),
-            all => serde_json::Value::from(all).to_string(),
-        };
-        Some((option, text))
-    });
+pub(crate) fn infer_user_config(configuration: &str, plain: &str) -> BTreeMap<String, String> {
+    let plain = parse_options(plain);
+    let owned = |option: &str| RESERVED_OPTIONS.iter().any(|(owned, _)| *owned == option);
+    let further = parse_options(configuration)
+        .into_iter()
+        .filter_map(|(option, mut values)| {
+            let before = plain.get(&option);
+            if option == "tls-san" {
+                values.retain(|value| before.is_none_or(|before| !before.contains(value)));
+            }
+            if owned(&option) || values.is_empty() || before == Some(&values) {
+                return None;
+            }
+            let text = match values.as_slice() {
+                [one] => one.clone(),
+                all => serde_json::Value::from(all).to_string(),
+            };
+            Some((option, text))
+        });
     further.collect()
 }
 
 /// The elements of a list in JSON, or the text itself.
-fn listed(value: &str) -> Vec<String> {
+fn parse_list_or_single(value: &str) -> Vec<String> {
     let Ok(serde_json::Value::Array(all)) = serde_json::from_str(value) else {
         return vec![value.to_owned()];
     };
@@ -291,6 +293,6 @@ fn listed(value: &str) -> Vec<String> {
 }
 
 /// Quotes a text for YAML, as a JSON string.
-fn yaml(text: &str) -> String {
+fn quote_yaml(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

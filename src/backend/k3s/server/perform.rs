@@ -9,11 +9,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
-use super::apply_context::{K3sServerApply, Up};
+use super::apply_context::{K3sServerApply, K3sServerOutcome};
+use super::binary::{K3sBinary, install_binary, upload_binary_early};
 use super::errors::K3sApplyError;
-use super::install::{self, Installed, Permit};
-use super::program::{Program, provide, upload_ahead};
-use crate::backend::k3s::{directory, etcd_client};
+use super::install::{self, K3sInstallation, StartPermit};
+use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::DataDivergence;
 use crate::core::membership::damage::DataDamage;
@@ -42,24 +42,24 @@ use crate::fleet::members::turn::take_cluster_lock;
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
-const AGAIN: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-struct Reached<'a, 'b> {
-    up: &'a K3sServerApply<'b>,
+struct K3sServerBackend<'a, 'b> {
+    apply: &'a K3sServerApply<'b>,
     host: &'a Host,
-    fetching: BinaryFetchGuard,
-    program: OnceCell<Program>,
+    binary_fetch_guard: BinaryFetchGuard,
+    binary: OnceCell<K3sBinary>,
     clock_checked: OnceCell<()>,
-    last: Mutex<Last>,
+    last_survey: Mutex<LastSurvey>,
 }
 
 /// The last answers of the other servers.
 #[derive(Default)]
-struct Last {
+struct LastSurvey {
     /// A server with the cluster's data. A server without data may have certificates of another cluster.
-    lender: Option<String>,
-    in_doubt: bool,
-    names: BTreeMap<u64, String>,
+    certificate_source_server: Option<String>,
+    member_list_is_unconfirmed: bool,
+    server_names_by_id: BTreeMap<u64, String>,
     healthy_servers: BTreeSet<String>,
 }
 
@@ -68,111 +68,111 @@ impl K3sServerApply<'_> {
     ///
     /// # Errors
     /// If that failed, or is not allowed.
-    pub(crate) async fn run(&mut self) -> Result<Up, K3sApplyError> {
+    pub(crate) async fn run(&mut self) -> Result<K3sServerOutcome, K3sApplyError> {
         let session = self.session();
         session.member_changes.announce_incoming(&self.server.server);
-        let fetching = session.restarts.begin_binary_fetch(&self.server.server);
-        let host = self.own_host().await?;
-        self.deadline += upload_ahead(&host, self.server)
+        let binary_fetch_guard = session.restarts.begin_binary_fetch(&self.server.server);
+        let host = self.connect_to_own_server().await?;
+        self.deadline += upload_binary_early(&host, self.server)
             .await
-            .inspect_err(|_| fetching.finish(true))?;
+            .inspect_err(|_| binary_fetch_guard.finish(true))?;
         let host = host.with_deadline(self.deadline);
-        let backend = Reached {
-            fetching,
-            up: self,
+        let backend = K3sServerBackend {
+            binary_fetch_guard,
+            apply: self,
             host: &host,
-            program: OnceCell::new(),
+            binary: OnceCell::new(),
             clock_checked: OnceCell::new(),
-            last: Mutex::default(),
+            last_survey: Mutex::default(),
         };
         let desired = DesiredState {
             server: self.server.server.clone(),
             member: DesiredMember {
                 cluster_token: self.server.cluster.id().to_owned(),
-                cluster_size: self.size,
+                cluster_size: self.cluster_size,
                 ..DesiredMember::default()
             },
         };
         let limits = self.connections.call_limits(self.deadline)?;
-        let unverified = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
+        let unverified_servers = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
             Ok(up) => up.verification.unwrap_or_default(),
-            Err(obstacle) => return Err(self.explain(obstacle).await),
+            Err(obstacle) => return Err(self.to_apply_error(obstacle).await),
         };
-        Ok(Up {
-            unverified,
-            installed: backend.observe().await?,
-            program: backend.program().await?.clone(),
+        Ok(K3sServerOutcome {
+            unverified_servers,
+            installation: backend.observe().await?,
+            binary: backend.ensure_binary_installed().await?.clone(),
         })
     }
 }
 
-impl<'b> Reached<'_, 'b> {
-    fn name(&self) -> &str {
-        &self.up.server.server
+impl<'b> K3sServerBackend<'_, 'b> {
+    fn server_name(&self) -> &str {
+        &self.apply.server.server
     }
 
-    fn folder(&self) -> String {
-        directory(&self.up.server.cluster.name)
+    fn config_dir(&self) -> String {
+        cluster_config_dir(&self.apply.server.cluster.name)
     }
 
-    fn last(&self) -> MutexGuard<'_, Last> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_last_survey(&self) -> MutexGuard<'_, LastSurvey> {
+        self.last_survey.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The first call brings the program to the server.
-    async fn program(&self) -> Result<&Program, K3sApplyError> {
-        self.program
-            .get_or_try_init(|| provide(self.host, self.up.server, self.up.remaining()))
+    async fn ensure_binary_installed(&self) -> Result<&K3sBinary, K3sApplyError> {
+        self.binary
+            .get_or_try_init(|| install_binary(self.host, self.apply.server, self.apply.time_remaining()))
             .await
     }
 
     /// The same. A server that runs another program then waits for the others of this run: no restart begins if one of them gets none.
-    async fn program_with_others(&self, seen: &Installed) -> Result<&Program, K3sApplyError> {
-        let program = self.program().await;
-        self.fetching.finish(program.is_err() && seen.runs());
+    async fn install_binary_and_await_others(&self, seen: &K3sInstallation) -> Result<&K3sBinary, K3sApplyError> {
+        let program = self.ensure_binary_installed().await;
+        self.binary_fetch_guard.finish(program.is_err() && seen.is_running());
         let program = program?;
-        let is_new = seen.runs() && seen.binary.as_ref() != Some(&program.path);
-        while is_new && self.fetching.others_are_fetching() && self.up.remaining() > AGAIN {
-            self.up.connections.sleep_unless_stopped(AGAIN).await?;
+        let is_new = seen.is_running() && seen.binary_path.as_ref() != Some(&program.path);
+        while is_new && self.binary_fetch_guard.others_are_fetching() && self.apply.time_remaining() > POLL_INTERVAL {
+            self.apply.connections.sleep_unless_stopped(POLL_INTERVAL).await?;
         }
         Ok(program)
     }
 
     async fn etcd_client(&self) -> Option<EtcdClient<'b>> {
-        self.up.translation?;
-        let lender = self.last().lender.clone();
-        let tls = etcd_client::borrowed(
-            self.up.connections,
-            &self.up.server.cluster,
-            lender.as_deref().unwrap_or(self.name()),
+        self.apply.translation?;
+        let lender = self.lock_last_survey().certificate_source_server.clone();
+        let tls = etcd_client::borrow_certificate(
+            self.apply.connections,
+            &self.apply.server.cluster,
+            lender.as_deref().unwrap_or(self.server_name()),
         )
         .await;
-        self.up.etcd_client(tls.as_ref())
+        self.apply.etcd_client(tls.as_ref())
     }
 
     /// The error has the log of k3s, if k3s is not ready.
-    async fn failure(&self, otherwise: &str) -> K3sApplyError {
-        let error = self.up.until_ready(self.host).await.err();
-        error.unwrap_or_else(|| self.up.not_now(otherwise.to_owned()))
+    async fn not_ready_error_or(&self, otherwise: &str) -> K3sApplyError {
+        let error = self.apply.wait_until_ready(self.host).await.err();
+        error.unwrap_or_else(|| self.apply.not_changed_error(otherwise.to_owned()))
     }
 }
 
 #[async_trait]
-impl EtcdAdmin for Reached<'_, '_> {
+impl EtcdAdmin for K3sServerBackend<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = K3sApplyError;
 
     async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, K3sApplyError> {
-        self.last().in_doubt = false;
+        self.lock_last_survey().member_list_is_unconfirmed = false;
         let Some(etcd_client) = self.etcd_client().await else {
             return Ok(None);
         };
-        let survey = survey_for_member(&etcd_client, own.unwrap_or_default(), None, self.up.topology).await;
-        let mut last = self.last();
-        last.in_doubt = etcd_client.is_member_list_in_doubt();
+        let survey = survey_for_member(&etcd_client, own.unwrap_or_default(), None, self.apply.topology).await;
+        let mut last = self.lock_last_survey();
+        last.member_list_is_unconfirmed = etcd_client.is_member_list_in_doubt();
         if let Some(survey) = &survey {
-            (last.names, last.healthy_servers) = (
+            (last.server_names_by_id, last.healthy_servers) = (
                 survey.servers_by_member_id.clone(),
                 survey.member_list.healthy_servers(),
             );
@@ -188,10 +188,10 @@ impl EtcdAdmin for Reached<'_, '_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, K3sApplyError> {
-        let server = self.name().to_owned();
+        let server = self.server_name().to_owned();
         take_cluster_lock(survey, limits.deadline, Distribution::K3s)
             .await
-            .map_err(|source| K3sApplyError::Turn { server, source })
+            .map_err(|source| K3sApplyError::TurnNotAcquired { server, source })
     }
 
     async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
@@ -204,112 +204,121 @@ impl EtcdAdmin for Reached<'_, '_> {
 }
 
 #[async_trait]
-impl RemoveMember for Reached<'_, '_> {
+impl RemoveMember for K3sServerBackend<'_, '_> {
     /// Only the server's own previous member is removed.
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
-        let script = install::stop_joining(&self.up.server.cluster.name);
+        let script = install::cancel_join_script(&self.apply.server.cluster.name);
         self.host.run_checked(&script).await?;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        self.up.listed("removing the old member", survey, gone, remove).await?;
-        self.up.forget(self.host).await
+        self.apply
+            .change_list_until_confirmed("removing the old member", survey, gone, remove)
+            .await?;
+        self.apply.move_leftovers_aside(self.host).await
     }
 }
 
 #[async_trait]
-impl Fleet for Reached<'_, '_> {
+impl Fleet for K3sServerBackend<'_, '_> {
     async fn close_stale_connections(&self, survey: Option<&Survey>) {
         let names = survey.map_or_else(
-            || self.last().names.clone(),
+            || self.lock_last_survey().server_names_by_id.clone(),
             |survey| survey.servers_by_member_id.clone(),
         );
-        self.up.end_stale_connections(&names).await;
+        self.apply.close_stale_connections(&names).await;
     }
 
     async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
-        let down = self.up.others_down().await;
+        tracing::info!(server = self.server_name(), ?refusal, "waiting for other servers");
+        let down = self.apply.other_members_down().await;
         !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
     }
 }
 
 #[async_trait]
-impl Backend for Reached<'_, '_> {
-    type ServerObservation = Installed;
+impl Backend for K3sServerBackend<'_, '_> {
+    type ServerObservation = K3sInstallation;
     type Status = ReportedRole;
     type NotReadyReason = ();
     /// The servers that gave no metrics.
     type Verification = Vec<String>;
     type MissingConnections = Vec<String>;
 
-    async fn observe(&self) -> Result<Installed, K3sApplyError> {
+    async fn observe(&self) -> Result<K3sInstallation, K3sApplyError> {
         // The checksum of the program is needed only before it may be replaced.
-        let program = self.up.left.filter(|_| !self.program.initialized());
+        let program = self
+            .apply
+            .expected_binary_and_checksum
+            .filter(|_| !self.binary.initialized());
         let seen =
-            install::observe_installation(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?;
-        let check = || Box::pin(self.up.check_clock(self.host, &seen));
+            install::observe_installation(self.host, self.apply.server, program.map_or("", |(path, _)| path)).await?;
+        let check = || Box::pin(self.apply.check_clock(self.host, &seen));
         self.clock_checked.get_or_try_init(check).await?;
         Ok(seen)
     }
 
-    fn decision_input(&self, seen: &Installed) -> ObservedMember {
+    fn decision_input(&self, seen: &K3sInstallation) -> ObservedMember {
         let K3sServerApply {
             server, configuration, ..
-        } = self.up;
+        } = self.apply;
         let has_another_agent_token =
-            seen.agent_token.as_ref().map(Secret::expose) != self.up.agent_token.map(Secret::expose);
+            seen.agent_token.as_ref().map(Secret::expose) != self.apply.agent_token.map(Secret::expose);
         ObservedMember {
             nested_mount_point: None,
-            was_never_installed: seen.is_nothing(),
-            data: if seen.removed {
+            was_never_installed: seen.was_never_installed(),
+            data: if seen.member_was_removed {
                 DataDirState::RemovedMemberData
             } else if seen.runs_without_wal {
                 DataDirState::WalDeleted
-            } else if seen.has_data || !server.has_etcd() {
+            } else if seen.has_data || !server.has_embedded_etcd() {
                 DataDirState::MemberData
             } else {
                 DataDirState::Empty
             },
-            service: if seen.runs() {
+            service: if seen.is_running() {
                 MemberServiceState::Running
             } else {
                 MemberServiceState::Stopped
             },
-            restart_needed: self.program.get().is_some_and(|program| {
-                seen.is_to_be_restarted(server, configuration, &program.path)
-                    || (seen.runs() && has_another_agent_token)
+            restart_needed: self.binary.get().is_some_and(|program| {
+                seen.needs_restart(server, configuration, &program.path)
+                    || (seen.is_running() && has_another_agent_token)
             }),
-            certificate_has_expired: !seen.ended.is_empty(),
+            certificate_has_expired: !seen.expired_certificates.is_empty(),
             ..ObservedMember::needing_restart(server.cluster.id())
         }
     }
 
-    fn owning_object(&self, seen: &Installed) -> Option<TerraformObjectId> {
-        seen.object.clone()
+    fn owning_object(&self, seen: &K3sInstallation) -> Option<TerraformObjectId> {
+        seen.owning_object.clone()
     }
 
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
-        Ok(self.up.claim.take_ownership(self.host, &self.folder(), now).await?)
+        Ok(self
+            .apply
+            .ownership_claim
+            .take_ownership(self.host, &self.config_dir(), now)
+            .await?)
     }
 
     async fn record_owner_in_cluster(&self, _: Option<&ReportedRole>) {
-        if let Ok(Some(survey)) = self.survey(Some(self.name())).await
+        if let Ok(Some(survey)) = self.survey(Some(self.server_name())).await
             && let Some(id) = survey.member_list.own_id
         {
             let in_cluster = ClaimInEtcd {
-                cluster: &self.up.server.cluster.name,
-                server: self.name(),
+                cluster: &self.apply.server.cluster.name,
+                server: self.server_name(),
             };
             in_cluster
-                .record_owner(&survey.api, id, self.up.claim.object_id())
+                .record_owner(&survey.api, id, self.apply.ownership_claim.object_id())
                 .await;
         }
     }
 
     async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
-        self.up
-            .claim
-            .restore_previous_owner(self.host, &self.folder(), before)
+        self.apply
+            .ownership_claim
+            .restore_previous_owner(self.host, &self.config_dir(), before)
             .await;
     }
 
@@ -321,16 +330,16 @@ impl Backend for Reached<'_, '_> {
         ListedPeerUrls::OnlyDesired
     }
 
-    fn member_id_in_data(&self, seen: &Installed) -> Option<u64> {
-        seen.data_id.filter(|_| !seen.runs())
+    fn member_id_in_data(&self, seen: &K3sInstallation) -> Option<u64> {
+        seen.member_id_in_data.filter(|_| !seen.is_running())
     }
 
-    fn detect_copied_data(&self, seen: &Installed, survey: Option<&Survey>) -> Option<DataDamage> {
-        survey?.detect_own_data_damage((self.name(), seen.runs()), seen.data_id)
+    fn detect_copied_data(&self, seen: &K3sInstallation, survey: Option<&Survey>) -> Option<DataDamage> {
+        survey?.detect_own_data_damage((self.server_name(), seen.is_running()), seen.member_id_in_data)
     }
 
-    fn persistent_drift_error(&self, _: &Installed) -> K3sApplyError {
-        self.up.not_now(
+    fn persistent_drift_error(&self, _: &K3sInstallation) -> K3sApplyError {
+        self.apply.not_changed_error(
             "its files still differ from the configuration after each time that the provider writes them. Check whether another program changes the files, \
              and apply again".to_owned(),
         )
@@ -338,38 +347,42 @@ impl Backend for Reached<'_, '_> {
 
     async fn install_and_start(
         &self,
-        seen: &Installed,
+        seen: &K3sInstallation,
         start: StartMode,
         survey: Option<&Survey>,
-    ) -> Result<Installed, K3sApplyError> {
-        let program = self.program().await?;
+    ) -> Result<K3sInstallation, K3sApplyError> {
+        let program = self.ensure_binary_installed().await?;
         let (token, permit) = match (start, survey) {
-            (StartMode::Bootstrap, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Bootstrap),
-            (StartMode::Bootstrap, _) => (self.up.token.cloned(), Permit::None),
+            (StartMode::Bootstrap, _) if self.apply.server.has_embedded_etcd() => {
+                (self.apply.token.cloned(), StartPermit::Bootstrap)
+            }
+            (StartMode::Bootstrap, _) => (self.apply.token.cloned(), StartPermit::None),
             (StartMode::Join, Some(survey)) => {
-                self.up.delete_stale_node(survey).await?;
-                let (url, token) = self.up.way_in(survey).await?;
-                (Some(token), Permit::Join(url))
+                self.apply.delete_stale_node(survey).await?;
+                let (url, token) = self.apply.join_url_and_token(survey).await?;
+                (Some(token), StartPermit::Join(url))
             }
             // A new machine has the old data volume.
-            (StartMode::ResumeWithData, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
-            _ => (None, Permit::None),
+            (StartMode::ResumeWithData, _) if seen.was_never_installed() => {
+                (self.apply.token.cloned(), StartPermit::None)
+            }
+            _ => (None, StartPermit::None),
         };
-        self.up
-            .begin(self.host, seen, &program.path, token.as_ref(), &permit)
+        self.apply
+            .install_and_start(self.host, seen, &program.path, token.as_ref(), &permit)
             .await?;
         self.observe().await
     }
 
     async fn move_data_aside(&self) -> Result<(), K3sApplyError> {
-        self.up.set_aside(self.host).await
+        self.apply.move_data_aside(self.host).await
     }
 
     /// k3s promotes learners too, every 15 seconds.
     async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
-        self.up
-            .listed("promoting a learner", survey, votes, || {
+        self.apply
+            .change_list_until_confirmed("promoting a learner", survey, votes, || {
                 survey.api.member_promote(id, QUERY_TIMEOUT)
             })
             .await
@@ -377,11 +390,16 @@ impl Backend for Reached<'_, '_> {
 
     /// A k3s that is ready has caught up.
     async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
-        let survey = self.survey(Some(self.name())).await?;
+        let survey = self.survey(Some(self.server_name())).await?;
         match survey.and_then(|survey| survey.member_list.own_entry().cloned()) {
             Some(own) if own.is_voter && own.is_healthy => Ok(Ok(ReportedRole::Voter)),
             Some(own) if !own.is_voter && own.has_started => Ok(Ok(ReportedRole::Learner)),
-            _ => Ok(self.up.connections.sleep_unless_stopped(AGAIN).await.map(Err)?),
+            _ => Ok(self
+                .apply
+                .connections
+                .sleep_unless_stopped(POLL_INTERVAL)
+                .await
+                .map(Err)?),
         }
     }
 
@@ -398,19 +416,21 @@ impl Backend for Reached<'_, '_> {
         let script = Script::new("waiting for k3s")
             .line("tell unit.ActiveState \"$(service_value ActiveState k3s.service)\"")
             .line("tell unit.NRestarts \"$(service_value NRestarts k3s.service)\"");
-        Ok(!install::has_failed(&self.host.run_checked(&script).await?))
+        Ok(!install::service_has_failed(&self.host.run_checked(&script).await?))
     }
 
     async fn exited_error(&self) -> K3sApplyError {
-        self.failure("k3s exited several times on this server, and its etcd member is not a voter yet. Apply again")
-            .await
+        self.not_ready_error_or(
+            "k3s exited several times on this server, and its etcd member is not a voter yet. Apply again",
+        )
+        .await
     }
 
     async fn no_response_error(&self, _: Duration, (): ()) -> K3sApplyError {
-        if let Some(error) = self.up.unplugged().await {
+        if let Some(error) = self.apply.private_network_down_error().await {
             return error;
         }
-        self.failure("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other on their \
+        self.not_ready_error_or("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other on their \
                      peer ports, and apply again")
             .await
     }
@@ -421,11 +441,11 @@ impl Backend for Reached<'_, '_> {
         _: Option<&BTreeSet<String>>,
         _: Option<Vec<String>>,
     ) -> Result<PeerConnectivity<Vec<String>, Vec<String>>, K3sApplyError> {
-        let servers: Vec<String> = self.last().healthy_servers.iter().cloned().collect();
+        let servers: Vec<String> = self.lock_last_survey().healthy_servers.iter().cloned().collect();
         let connected = active_peers_by_member(
-            &etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await,
+            &etcd_client::metrics_of(self.apply.connections, &self.apply.server.cluster, &servers).await,
         );
-        let reached = pairs::connected_peers_by_name(&connected, &self.last().names);
+        let reached = pairs::connected_peers_by_name(&connected, &self.lock_last_survey().server_names_by_id);
         let missing = pairs::disconnected_pairs(&servers, &reached)
             .into_iter()
             .filter(|(from, _)| reached.contains_key(from));
@@ -434,19 +454,19 @@ impl Backend for Reached<'_, '_> {
             .collect();
         // All connections of an `outbound_only` server go through its links, and meet no firewall.
         let is_direct = |name: &str| {
-            self.up
+            self.apply
                 .topology
                 .find_server(name)
                 .is_ok_and(|(_, one)| !one.outbound_only)
         };
         if missing.is_empty()
-            && self.up.previous.is_some()
-            && is_direct(self.name())
+            && self.apply.prior_version.is_some()
+            && is_direct(self.server_name())
             && let Some(etcd_client) = self.etcd_client().await
         {
             let others = servers.iter().filter(|name| is_direct(name)).cloned().collect();
             missing.extend(
-                closed_ports::find_closed_ports_of_member(&etcd_client, self.name(), &others)
+                closed_ports::find_closed_ports_of_member(&etcd_client, self.server_name(), &others)
                     .await
                     .iter()
                     .map(ToString::to_string),
@@ -460,6 +480,9 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> K3sApplyError {
-        self.up.unplugged().await.unwrap_or(K3sApplyError::Pairs(missing))
+        self.apply
+            .private_network_down_error()
+            .await
+            .unwrap_or(K3sApplyError::PeersNotConnected(missing))
     }
 }

@@ -2,27 +2,27 @@
 
 use sha2::{Digest as _, Sha256};
 
-use super::install::version_text;
-use super::model::installed_at;
+use super::install::with_v_prefix;
+use super::model::binary_path_for_checksum;
 
-const RELEASES: &str = "https://github.com/k3s-io/k3s/releases/download";
+const RELEASES_BASE_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
 
 /// Whether the text has the form of a release's name, such as `v1.36.3+k3s1` or `v1.37.0-rc1+k3s1`.
-pub(crate) fn is_version(text: &str) -> bool {
+pub(crate) fn is_release_name(text: &str) -> bool {
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|one| one.is_ascii_alphanumeric() || one == '-');
-    let text = version_text(text);
+    let text = with_v_prefix(text);
     text.split_once('+')
         .is_some_and(|(number, build)| number.split('.').map(is_word).eq([true; 3]) && is_word(build))
 }
 
 /// The URL below which the files of a release are.
-pub(super) fn url(version: &str) -> String {
-    format!("{RELEASES}/{}", version_text(version).replace('+', "%2B"))
+pub(super) fn download_base_url(version: &str) -> String {
+    format!("{RELEASES_BASE_URL}/{}", with_v_prefix(version).replace('+', "%2B"))
 }
 
 /// Where a release is on every server. A plan knows neither the processor nor the checksum, so the folder is named after the version.
-pub(super) fn path(version: &str) -> String {
-    installed_at(&format!("{:x}", Sha256::digest(version_text(version))))
+pub(super) fn install_path(version: &str) -> String {
+    binary_path_for_checksum(&format!("{:x}", Sha256::digest(with_v_prefix(version))))
 }
 
 #[cfg(test)]
@@ -30,9 +30,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_named_in_full() {
+    fn only_a_full_release_name_is_a_version() {
         for version in ["v1.36.3+k3s1", "1.36.3+k3s1", "v1.37.0-rc1+k3s1"] {
-            assert!(is_version(version), "{version}");
+            assert!(is_release_name(version), "{version}");
         }
         for other in [
             "stable",
@@ -43,8 +43,11 @@ mod tests {
             "v1.36.3+k3s1\n",
             "v1.36.3+../x",
         ] {
-            assert!(!is_version(other), "{other}");
+            assert!(!is_release_name(other), "{other}");
         }
-        assert_eq!(url("1.36.3+k3s1"), format!("{RELEASES}/v1.36.3%2Bk3s1"));
+        assert_eq!(
+            download_base_url("1.36.3+k3s1"),
+            format!("{RELEASES_BASE_URL}/v1.36.3%2Bk3s1")
+        );
     }
 }

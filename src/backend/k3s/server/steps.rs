@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::apply_context::K3sServerApply;
 use super::errors::K3sApplyError;
-use super::install::{self, Installed, Permit, Tokens};
-use crate::backend::k3s::{directory, etcd_client};
+use super::install::{self, K3sInstallation, StartPermit, StartTokens};
+use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::etcd::api::{ApiError, Member, TlsMaterial};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
@@ -17,67 +17,75 @@ use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file, run_on_each_server};
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, ServiceState};
 
-const AGAIN: Duration = Duration::from_secs(1);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<'a> K3sServerApply<'a> {
     /// The client for the cluster's etcd, with this certificate.
     pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
-        let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
+        let etcd_client = EtcdClient::new(
+            self.connections,
+            self.as_etcd_cluster,
+            self.topology,
+            Some(tls?.clone()),
+        );
         Some(etcd_client.with_address_translation(self.translation?))
     }
 
     /// Takes the right to found from a server. Returns whether it was still there.
-    pub(super) async fn take_permit(&self, other: &str) -> Result<bool, K3sApplyError> {
-        let host = self.host(other).await?;
+    pub(super) async fn take_bootstrap_permit(&self, other: &str) -> Result<bool, K3sApplyError> {
+        let host = self.connect_to_server(other).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("removing the bootstrap permit")
-            .set("etc", directory(&self.server.cluster.name))
+            .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then remove_files \"$etc/founding-permit.taken\"; tell taken yes; fi");
         Ok(host.run_checked(&script).await?.value("taken").is_some())
     }
 
     /// Brings files into place, and starts it.
-    pub(super) async fn begin(
+    pub(super) async fn install_and_start(
         &self,
         host: &Host,
-        seen: &Installed,
+        seen: &K3sInstallation,
         binary: &str,
         token: Option<&Secret>,
-        permit: &Permit,
+        permit: &StartPermit,
     ) -> Result<(), K3sApplyError> {
-        let object = self.claim.file_to_install(&directory(&self.server.cluster.name));
-        let tokens = Tokens {
-            server: token,
-            agent: self.agent_token,
+        let object = self
+            .ownership_claim
+            .file_to_install(&cluster_config_dir(&self.server.cluster.name));
+        let tokens = StartTokens {
+            server_token: token,
+            agent_token: self.agent_token,
         };
-        let script = install::start(self.server, self.configuration, seen, binary, tokens, permit, object);
+        let script =
+            install::install_and_start_script(self.server, self.configuration, seen, binary, tokens, permit, object);
         host.run_checked(&script).await?;
         Ok(())
     }
 
     /// For a k3s that can't be ready before other servers run. If it refuses its options, it ends at once, and again 5 s later.
-    pub(super) async fn note_started(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn record_start(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("noting that k3s was started")
-            .set("etc", directory(&self.server.cluster.name))
+            .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
             .line("if ended 2 && ended 6; then tell ended yes; else remove_files \"$etc/restart-pending\"; fi");
         match host.run_checked(&script).await?.value("ended") {
             // That error has the log.
-            Some(_) => self.until_ready(host).await,
+            Some(_) => self.wait_until_ready(host).await,
             None => Ok(()),
         }
     }
 
     /// Waits until k3s says that it is ready.
-    pub(super) async fn until_ready(&self, host: &Host) -> Result<(), K3sApplyError> {
-        let etc = directory(&self.server.cluster.name);
+    pub(super) async fn wait_until_ready(&self, host: &Host) -> Result<(), K3sApplyError> {
+        let etc = cluster_config_dir(&self.server.cluster.name);
         // This mark records that the cluster was founded, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_only_file(format!("{etc}/founded"), self.server.cluster.id()));
-        let settle = if self.server.has_agent() { "10" } else { "0" };
+        let settle = if self.server.runs_agent() { "10" } else { "0" };
         loop {
             let output = host
                 .run_checked(
@@ -90,58 +98,66 @@ impl<'a> K3sServerApply<'a> {
                 host.run_checked(&done).await?;
                 return Ok(());
             }
-            let failed = install::has_failed(&output);
-            if failed || self.remaining() < AGAIN {
-                let what = match failed {
+            let failed = install::service_has_failed(&output);
+            if failed || self.time_remaining() < READY_POLL_INTERVAL {
+                let failure = match failed {
                     true => "keeps exiting".to_owned(),
                     false => "is running, but did not become ready in time".to_owned(),
                 };
                 let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
-                lines.extend(self.way_out(host).await.map(|way_out| format!("\n{way_out}")));
+                lines.extend(
+                    self.repair_advice_from_log(host)
+                        .await
+                        .map(|way_out| format!("\n{way_out}")),
+                );
                 // A member that can't reach the leader keeps k3s from becoming ready.
-                if !failed && self.server.has_etcd() {
-                    lines.extend(self.unplugged().await.map(|cause| format!("\n{cause}")));
+                if !failed && self.server.has_embedded_etcd() {
+                    lines.extend(
+                        self.private_network_down_error()
+                            .await
+                            .map(|cause| format!("\n{cause}")),
+                    );
                 }
                 return Err(K3sApplyError::NotReady {
                     server: self.server.server.clone(),
-                    what,
+                    failure,
                     log: lines.join("\n"),
                 });
             }
-            self.connections.sleep_unless_stopped(AGAIN / 4).await?;
+            self.connections.sleep_unless_stopped(READY_POLL_INTERVAL / 4).await?;
         }
     }
 
-    pub(super) async fn listed<F: Future<Output = Result<(), ApiError>>>(
+    pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         survey: &Survey,
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), K3sApplyError> {
         let outcome =
             change_list_until_confirmed(self.connections, self.deadline, &survey.voter_apis, done, ask, || {
-                self.end_stale_connections(&survey.servers_by_member_id)
+                self.close_stale_connections(&survey.servers_by_member_id)
             })
             .await;
         outcome.map_err(|unlisted| match unlisted {
             UnconfirmedListChange::Interrupted => ConnectionError::Interrupted.into(),
-            UnconfirmedListChange::TimedOut(last) => K3sApplyError::Membership {
+            UnconfirmedListChange::TimedOut(last) => K3sApplyError::MembershipChangeFailed {
                 server: self.server.server.clone(),
-                what,
-                last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
+                operation,
+                last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
                     member: self.server.server.clone(),
                 }))),
             },
         })
     }
 
-    pub(super) async fn end_stale_connections(&self, names: &BTreeMap<u64, String>) {
-        etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
+    pub(super) async fn close_stale_connections(&self, names: &BTreeMap<u64, String>) {
+        etcd_client::close_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
     }
 
     /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
-    pub(super) async fn unplugged(&self) -> Option<K3sApplyError> {
+    pub(super) async fn private_network_down_error(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
         let asked = run_on_each_server(
             self.connections,
@@ -160,18 +176,18 @@ impl<'a> K3sServerApply<'a> {
         );
         let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
         let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
-        (!servers.is_empty()).then_some(K3sApplyError::Unplugged(servers))
+        (!servers.is_empty()).then_some(K3sApplyError::PrivateNetworkDown(servers))
     }
 
     /// Keeps the data of a server aside that was taken out of the cluster.
-    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
             .set(
                 "aside",
                 format!("{DEFAULT_DATA_DIR}/server/db.removed-{}", file_name_timestamp()),
             )
-            .set("etc", directory(&self.server.cluster.name))
+            .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("service_do stop k3s.service 2>/dev/null || true")
             // It joins by a permit that it is given when it is to.
             .line("remove_files \"$etc/founding-permit\" \"$etc/joining-permit\"")
@@ -181,7 +197,7 @@ impl<'a> K3sServerApply<'a> {
     }
 
     /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
-    pub(super) async fn forget(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn move_leftovers_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
             .set("aside", format!("{DEFAULT_DATA_DIR}/server/db/etcd.removed-{}", file_name_timestamp()))

@@ -85,7 +85,7 @@ impl DataSource for ClusterStatus {
             }
         });
         let mut looks = join_all(looked).await.into_iter().collect();
-        look::compare(&cluster.name, &mut looks).await;
+        look::record_data_divergence(&cluster.name, &mut looks).await;
         let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());

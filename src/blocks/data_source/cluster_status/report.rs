@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
 use super::{snapshots, steady};
 use crate::ambient::clock;
-use crate::backend::etcd::status::{Rejected, StatusObservation, agreement};
+use crate::backend::etcd::status::{RejectedConnections, StatusObservation, majority_observation};
 use crate::config::distribution::Distribution;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::detect_copied_data;
@@ -67,7 +67,7 @@ pub(super) fn report(
         .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
         .collect();
     let mut health = evaluate_health(&judged, &pairs, &seen.elsewhere());
-    let differs = looks.values().find_map(|look| look.differs.clone());
+    let differs = looks.values().find_map(|look| look.data_divergence.clone());
     health.problems.extend(differs.map(health::HealthProblem::DataDiffers));
     let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader_id));
     let leader = seen
@@ -87,7 +87,7 @@ pub(super) fn report(
     let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
     state.set(STATUS.id(), topology.cluster_name().as_str());
     // If no server was reached, nothing is known.
-    let asked = looks.values().any(|look| look.unreached.is_none());
+    let asked = looks.values().any(|look| look.server_error.is_none());
     let known = |value: Value| if asked { value } else { Value::Null };
     let healthy = health.has_quorum().map(|has_quorum| has_quorum && problems.is_empty());
     state.set(STATUS.healthy(), known(healthy.into()));
@@ -136,13 +136,13 @@ impl<'a> ObservedCluster<'a> {
         measured: &'a BTreeMap<(String, String), f64>,
         now: OffsetDateTime,
     ) -> Self {
-        let confirmed = observations.values().filter(|look| look.confirmed);
-        let agreed = agreement(topology, observations);
+        let confirmed = observations.values().filter(|look| look.quorum_confirmed_read);
+        let agreed = majority_observation(topology, observations);
         let members = agreed
             .into_iter()
             .chain(confirmed)
             .chain(observations.values())
-            .find_map(|look| look.members.as_deref());
+            .find_map(|look| look.member_list.as_deref());
         Self {
             topology,
             measured,
@@ -203,10 +203,10 @@ impl<'a> ObservedCluster<'a> {
             Some(_) => MemberRole::Voter,
             None => MemberRole::NotListed,
         };
-        let active = look.server.is_active();
+        let active = look.server.service_is_active();
         let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
         let no_quorum = || {
-            look.no_quorum
+            look.quorum_read_error
                 .as_ref()
                 .map(|why| format!("a linearizable read through it failed: {why}"))
         };
@@ -221,7 +221,7 @@ impl<'a> ObservedCluster<'a> {
         let apart = member_id.is_some()
             && self
                 .agreed
-                .is_some_and(|agreed| look.has_quorum_without(agreed.leader_id));
+                .is_some_and(|agreed| look.has_separate_quorum_from(agreed.leader_id));
         let unhealthy_reason =
             unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
@@ -234,26 +234,31 @@ impl<'a> ObservedCluster<'a> {
         health::ObservedMemberHealth {
             network: server.map(|server| server.network.to_string()).unwrap_or_default(),
             outbound_only: server.is_some_and(|server| server.outbound_only),
-            unreachable_reason: look.unreached.clone(),
-            inactive_service_state: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
+            unreachable_reason: look.server_error.clone(),
+            inactive_service_state: Some(look.server.service_state.clone())
+                .filter(|_| look.server_error.is_none() && !active),
             log_command: manual_commands::show_log(&unit_name(self.topology.cluster_name())),
             stop_command: Distribution::Etcd.stop_member_command(self.topology.cluster_name().as_str()),
             unhealthy_reason,
-            writes_are_stalled: look.writes_stall,
+            writes_are_stalled: look.writes_hang_while_reads_work,
             member_id,
             role: self.members.map(listed),
             leader_id: look.status.as_ref().map(|status| status.leader_id),
-            ports_in_use: look.server.ports_taken.clone(),
+            ports_in_use: look.server.ports_in_use.clone(),
             election_timeout_ms: look.server.election_timeout_ms,
-            fsyncs: look.fsyncs,
+            fsyncs: look.fsync_stats,
             alarms: self.alarms(member_id),
             db_size_and_quota: look
                 .metrics
                 .as_ref()
                 .and_then(|metrics| metrics.db_size.zip(metrics.quota_bytes)),
-            clock_offset_ms: look.server.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+            clock_offset_ms: look.server.clock_offset.map(|clock| (clock.ms, clock.uncertainty_ms)),
             days_to_certificate_expiry: certificates.collect(),
-            scheduled_snapshot_error: look.server.snapshots.as_ref().and_then(|look| look.error.clone()),
+            scheduled_snapshot_error: look
+                .server
+                .scheduled_snapshots
+                .as_ref()
+                .and_then(|look| look.error.clone()),
         }
     }
 
@@ -280,7 +285,7 @@ impl<'a> ObservedCluster<'a> {
         // etcd may count a peer as lost that it hears all the time (see `crate::fleet::members::stale_connections`).
         let heard = || {
             let place = self.dialled(from, to, peer.peer_port)?;
-            Some(here?.server.heard.contains(&place))
+            Some(here?.server.peers_with_live_streams.contains(&place))
         };
         let is_connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
             let id = self.id(to);
@@ -296,28 +301,32 @@ impl<'a> ObservedCluster<'a> {
         let there = self.observations.get(to);
         let rejected = there
             .into_iter()
-            .flat_map(|look| &look.server.rejected)
+            .flat_map(|look| &look.server.rejected_connections)
             .find(|rejected| known.contains(&rejected.address));
         ObservedPair {
             from: from.to_string(),
             to: to.to_string(),
             hosts_file_address: here.and_then(|look| {
                 let (server, to) = (&look.server, to.as_str());
-                server.names.get(to).or_else(|| server.addresses.get(to)).cloned()
+                server
+                    .peer_dns_names
+                    .get(to)
+                    .or_else(|| server.peer_addresses.get(to))
+                    .cloned()
             }),
             expected_address: expected.map(|address| address.to_string()),
             port: peer.peer_port,
             is_connected,
             dial_error: here
-                .and_then(|look| look.dialled.get(to.as_str()))
+                .and_then(|look| look.peer_dial_results.get(to.as_str()))
                 .filter(|dialled| !matches!(dialled, DialResult::Open(_)))
                 .map(ToString::to_string),
             rejected_connections: rejected
-                .map(|Rejected { count, address, error }| (*count, address.clone(), error.clone())),
+                .map(|RejectedConnections { count, address, error }| (*count, address.clone(), error.clone())),
             round_trip_ms: self.round_trip(from, to, peer.peer_port),
             packets_sent_and_lost: self
                 .source(to, from)
-                .and_then(|source| here?.server.packets.get(&source).copied()),
+                .and_then(|source| here?.server.packets_sent_and_lost.get(&source).copied()),
         }
     }
 
@@ -327,7 +336,7 @@ impl<'a> ObservedCluster<'a> {
             .observations
             .get(from)?
             .server
-            .addresses
+            .peer_addresses
             .get(to.as_str())?
             .parse()
             .ok()?;
@@ -339,10 +348,10 @@ impl<'a> ObservedCluster<'a> {
         let servers = self.topology.servers();
         let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
         let (here, there) = (&self.observations.get(from)?.server, &self.observations.get(to)?.server);
-        let dialled: IpAddr = here.addresses.get(to.as_str())?.parse().ok()?;
+        let dialled: IpAddr = here.peer_addresses.get(to.as_str())?.parse().ok()?;
         let dialled = SocketAddr::new(dialled.to_canonical(), peer.peer_port);
         let outgoing: Vec<_> = here
-            .outgoing
+            .outgoing_connections
             .iter()
             .copied()
             .filter(|one| one.remote == dialled)
@@ -352,7 +361,7 @@ impl<'a> ObservedCluster<'a> {
             .filter_map(|(_, other)| peer_address(peer, other).ok()?.ip())
             .collect();
         let configured = peer_address(peer, viewer).ok().and_then(|address| address.ip());
-        sockets::observed_source_address(&outgoing, &there.incoming, configured, &others)
+        sockets::observed_source_address(&outgoing, &there.incoming_connections, configured, &others)
     }
 
     /// `lonely`: a peer is not connected to it.
@@ -369,12 +378,16 @@ impl<'a> ObservedCluster<'a> {
         });
         // A member that could not be asked may be well.
         let healthy = look
-            .unreached
+            .server_error
             .is_none()
             .then_some(problem.is_none() && status.is_some());
         let alarms: Vec<Value> = judged.alarms.iter().map(|alarm| alarm.as_str().into()).collect();
-        let clock = look.server.clock;
-        let rejected = look.server.rejected.iter().filter(|_| self.counters || lonely);
+        let clock = look.server.clock_offset;
+        let rejected = look
+            .server
+            .rejected_connections
+            .iter()
+            .filter(|_| self.counters || lonely);
         let rejected = rejected.map(|rejected| {
             object!(REJECTED {
                 address: rejected.address.as_str(),
@@ -383,8 +396,8 @@ impl<'a> ObservedCluster<'a> {
             })
         });
         object!(MEMBER_STATUS {
-            reachable: look.unreached.is_none(),
-            service: Some(look.server.service.as_str()).filter(|_| look.unreached.is_none()),
+            reachable: look.server_error.is_none(),
+            service: Some(look.server.service_state.as_str()).filter(|_| look.server_error.is_none()),
             healthy,
             error: problem,
             member_id: status.map(|status| format!("{:x}", status.member_id)),
@@ -404,7 +417,11 @@ impl<'a> ObservedCluster<'a> {
             clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
             clock_uncertainty_ms: clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)),
             rejected: rejected.collect::<Vec<_>>(),
-            snapshots: look.server.snapshots.as_ref().map_or(Value::Null, snapshots::value)
+            snapshots: look
+                .server
+                .scheduled_snapshots
+                .as_ref()
+                .map_or(Value::Null, snapshots::value)
         })
     }
 
@@ -419,11 +436,11 @@ impl<'a> ObservedCluster<'a> {
             lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
                 .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
         });
-        let dialled = from.and_then(|from| self.observations.get(from)?.dialled.get(&pair.to));
+        let dialled = from.and_then(|from| self.observations.get(from)?.peer_dial_results.get(&pair.to));
         let rejected = pair.rejected_connections.as_ref().map_or(0, |(count, ..)| *count);
         let reached = to
             .and_then(|to| self.observations.get(to))
-            .is_some_and(|look| look.unreached.is_none());
+            .is_some_and(|look| look.server_error.is_none());
         object!(PAIR_STATUS {
             from: pair.from.as_str(),
             to: pair.to.as_str(),
@@ -453,9 +470,9 @@ impl<'a> ObservedCluster<'a> {
 
     fn least_round_trip(&self, pair: &ObservedPair) -> Option<f64> {
         let (_, from) = self.observations.iter().find(|(name, _)| name.as_str() == pair.from)?;
-        let address = from.server.addresses.get(&pair.to)?.parse().ok()?;
+        let address = from.server.peer_addresses.get(&pair.to)?.parse().ok()?;
         let dialled = SocketAddr::new(address, pair.port);
-        from.server.least_round_trips.get(&dialled.to_string()).copied()
+        from.server.min_round_trips_ms.get(&dialled.to_string()).copied()
     }
 
     fn diagram(&self, judged: &BTreeMap<String, health::ObservedMemberHealth>, pairs: &[ObservedPair]) -> Diagram {
@@ -495,7 +512,7 @@ impl<'a> ObservedCluster<'a> {
         // So near is only the end of a link.
         let servers = self.topology.servers();
         let linked = servers.get(to)?.is_reached_by_link_from(&servers.get(from)?.network);
-        let kernel = look.server.round_trips.get(&self.dialled(from, to, port)?);
+        let kernel = look.server.round_trips_ms.get(&self.dialled(from, to, port)?);
         let kernel = kernel.filter(|_| !linked);
         let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean_seconds();
         let probed = || {

@@ -52,8 +52,8 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     ));
     output.elapsed = Duration::from_millis(10);
     StatusObservation {
-        server: look::read(&output, &topology(), 2380, SystemTime::now()),
-        fsyncs: metrics.fsync_stats(None).map(FsyncStats::from),
+        server: look::parse_server_status(&output, &topology(), 2380, SystemTime::now()),
+        fsync_stats: metrics.fsync_stats(None).map(FsyncStats::from),
         metrics: Some(metrics),
         ..StatusObservation::default()
     }
@@ -96,9 +96,9 @@ fn an_invalid_number_is_null_only_for_its_member() {
 #[test]
 fn an_unasked_member_is_null_and_not_unhealthy() {
     let looks = ["a1", "b1"].map(|name| {
-        let unreached = (name == "b1").then(|| "no answer".to_owned());
+        let server_error = (name == "b1").then(|| "no answer".to_owned());
         let look = StatusObservation {
-            unreached,
+            server_error,
             ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(name).unwrap(), look)
@@ -119,7 +119,7 @@ fn an_unasked_member_is_null_and_not_unhealthy() {
 fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
     let looks = ["a1", "b1"].map(|name| {
         let mut look = fake_observation("25", "1700000000.000000000");
-        look.server.service = "failed".to_owned();
+        look.server.service_state = "failed".to_owned();
         (ServerName::parse(name).unwrap(), look)
     });
     let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
@@ -160,8 +160,8 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
         };
         let look = StatusObservation {
             status: Some(status),
-            confirmed: leader_id != 0,
-            members: Some(members[..listed].to_vec()),
+            quorum_confirmed_read: leader_id != 0,
+            member_list: Some(members[..listed].to_vec()),
             ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(&own.name).unwrap(), look)

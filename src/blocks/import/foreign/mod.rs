@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::given::Given;
-use super::{ImportedCluster, ImportedMember, hindered, refused};
+use super::import_id::ImportTarget;
+use super::{ImportedCluster, ImportedMember, import_error, import_error_with_code};
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::server::ServerModel;
@@ -31,11 +31,11 @@ use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 /// How long a server or a member may take to answer.
-const READ: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The observed state of the member on one server.
 struct ObservedForeignServer {
-    keys: PresentedHostKeys,
+    host_keys: PresentedHostKeys,
     service: ObservedForeignService,
     foreign_member: ForeignMember,
     version: Version,
@@ -53,11 +53,12 @@ struct MemberResponse {
 /// If a member can't be asked or can't be adopted.
 pub(super) async fn read_foreign_cluster(
     connections: &Connections,
-    given: &Given,
+    given: &ImportTarget,
     service: &str,
 ) -> Result<ImportedCluster, Diagnostics> {
-    let name = given.cluster.as_str();
-    let cluster_error = |problem: String| hindered(RefusalCode::AdoptionClusterUnsuitable, name, &problem);
+    let name = given.cluster_name.as_str();
+    let cluster_error =
+        |problem: String| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
             "The provider's own service for this cluster would also be called {service}. Give the cluster a different name in Terraform, both in the \
@@ -66,10 +67,10 @@ pub(super) async fn read_foreign_cluster(
     }
     let mut models = BTreeMap::new();
     for (key, server) in given.servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
+        let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
-    let seen = on_servers(connections, name, &models, service).await?;
+    let seen = observe_servers(connections, name, &models, service).await?;
     let tls = seen.values().any(|one| one.foreign_member.uses_tls);
     if seen.values().any(|one| one.foreign_member.uses_tls != tls) {
         return Err(cluster_error(
@@ -77,30 +78,30 @@ pub(super) async fn read_foreign_cluster(
              again.".to_owned(),
         ));
     }
-    let mut cluster = describe(given, service, &seen);
-    let mut trust = trust::Trust::default();
+    let mut cluster = cluster_attributes(given, service, &seen);
+    let mut trust = trust::ForeignCertificates::default();
     if tls {
         trust = trust::read_certificates(connections, name, &models, &seen).await?;
         cluster.set(CLUSTER.certificate_authorities(), trust.cas.clone());
     }
     let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
     let no_user = || {
-        hindered(
+        import_error_with_code(
             RefusalCode::AdoptionAuthEnabled,
             name,
             if ignores_common_names {
-                BY_PASSWORD
+                PASSWORD_AUTH_MESSAGE
             } else {
-                AUTHENTICATION
+                AUTH_ENABLED_MESSAGE
             },
         )
     };
-    let answers = query_members(connections, name, &cluster, trust.borrowed.take(), no_user).await?;
-    let members = listed(name, &answers, no_user).await?;
+    let answers = query_members(connections, name, &cluster, trust.borrowed_cert_and_key.take(), no_user).await?;
+    let members = confirmed_member_list(name, &answers, no_user).await?;
     let statuses = answers
         .iter()
         .map(|(server, answer)| (server.clone(), answer.status.clone()));
-    let problems = problems(&statuses.collect(), &members);
+    let problems = adoption_problems(&statuses.collect(), &members);
     if !problems.is_empty() {
         return Err(cluster_error(problems.join(" ")));
     }
@@ -120,7 +121,7 @@ pub(super) async fn read_foreign_cluster(
             let answer = answers.get(&server).map(|answer| &answer.status);
             let mut member = to_imported_member(name, &server, one, answer, &members)?;
             let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
-            member.lost_names = trust.lost_names(&server, &models, domain);
+            member.lost_certificate_names = trust.lost_certificate_names(&server, &models, domain);
             Ok((server, member))
         })
         .collect();
@@ -128,13 +129,13 @@ pub(super) async fn read_foreign_cluster(
     Ok(ImportedCluster::new(cluster, members))
 }
 
-async fn on_servers(
+async fn observe_servers(
     connections: &Connections,
     name: &str,
     models: &BTreeMap<String, ServerModel>,
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
-    let looked = run_on_each_server(connections, models, READ, false, |_, host| async move {
+    let looked = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |_, host| async move {
         let sight = foreign_service::observe_foreign_service(&host, name, service, None).await?;
         Ok((PresentedHostKeys::with_machine_revision(&host).await?, sight))
     })
@@ -142,20 +143,20 @@ async fn on_servers(
     let mut seen = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in looked {
-        let refuse = |why: &str| refused(name, &format!("Server {server}: {why}."));
+        let refuse = |why: &str| import_error(name, &format!("Server {server}: {why}."));
         match outcome {
             Err(error) => {
                 let errors = refuse(&format!("it could not be queried: {error}"));
                 diagnostics.append(errors.with_default_code(RefusalCode::ImportUnreachable.into()));
             }
-            Ok((keys, sight)) => match sight.adoptable_member(service, &models[&server]) {
+            Ok((host_keys, sight)) => match sight.adoptable_member(service, &models[&server]) {
                 Err(refusal) => {
                     let code = refusal.code.unwrap_or(RefusalCode::AdoptionMemberUnsuitable.into());
                     diagnostics.append(refuse(&refusal.reasons).with_default_code(code));
                 }
                 Ok((foreign_member, version)) => {
                     let one = ObservedForeignServer {
-                        keys,
+                        host_keys,
                         service: sight,
                         foreign_member,
                         version,
@@ -172,14 +173,14 @@ async fn on_servers(
 }
 
 /// The cluster as far as its servers tell.
-fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeignServer>) -> Value {
+fn cluster_attributes(given: &ImportTarget, service: &str, seen: &BTreeMap<String, ObservedForeignServer>) -> Value {
     let mut servers = given.servers.clone();
     for (server, one) in seen {
         let mut with_key = servers.entry(server).clone();
-        one.keys.pin_in_state(&mut with_key);
+        one.host_keys.pin_in_state(&mut with_key);
         servers.set_entry(server, with_key);
     }
-    let domain = ClusterName::parse(&given.cluster).map(|name| Domain::default_for_cluster(&name).to_string());
+    let domain = ClusterName::parse(&given.cluster_name).map(|name| Domain::default_for_cluster(&name).to_string());
     let first = seen.values().next().map(|one| &one.foreign_member);
     let tls = if first.is_some_and(|foreign_member| foreign_member.uses_tls) {
         Value::Null
@@ -187,7 +188,7 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, ObservedForeig
         object!(TLS { enabled: false })
     };
     object!(CLUSTER {
-        name: given.cluster.as_str(),
+        name: given.cluster_name.as_str(),
         servers,
         tls,
         domain: domain.ok(),
@@ -209,9 +210,9 @@ async fn query_members(
 ) -> Result<BTreeMap<String, MemberResponse>, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
-    let model: ClusterModel = from_value(cluster).map_err(|error| refused(name, &error.to_string()))?;
+    let model: ClusterModel = from_value(cluster).map_err(|error| import_error(name, &error.to_string()))?;
     let Some(topology) = topology else {
-        diagnostics.append(refused(name, "These servers can't form a cluster."));
+        diagnostics.append(import_error(name, "These servers can't form a cluster."));
         return Err(diagnostics);
     };
     let keys = CaKeys {
@@ -222,7 +223,7 @@ async fn query_members(
         (None, _) => None,
         (Some(authorities), Some(_)) => {
             let material = keys.issue_provider_certificate(authorities);
-            Some(material.map_err(|error| refused(name, &error.to_string()))?)
+            Some(material.map_err(|error| import_error(name, &error.to_string()))?)
         }
         (Some(authorities), None) => borrowed.map(|(cert_pem, key_pem)| TlsMaterial {
             ca_pem: authorities.client.trusted_pem().to_owned(),
@@ -234,7 +235,7 @@ async fn query_members(
     let asked = model.servers.keys().map(|server| {
         let etcd_client = &etcd_client;
         async move {
-            let (api, status) = etcd_client.query_status(server, READ).await?;
+            let (api, status) = etcd_client.query_status(server, QUERY_TIMEOUT).await?;
             Ok::<_, EtcdClientError>((server.clone(), MemberResponse { api, status }))
         }
     });
@@ -248,7 +249,11 @@ async fn query_members(
                     "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
                         again."
                 );
-                diagnostics.append(hindered(RefusalCode::AdoptionMemberUnresponsive, name, &problem));
+                diagnostics.append(import_error_with_code(
+                    RefusalCode::AdoptionMemberUnresponsive,
+                    name,
+                    &problem,
+                ));
             }
         }
     }
@@ -259,19 +264,19 @@ async fn query_members(
 }
 
 /// The member list, confirmed by a quorum.
-async fn listed(
+async fn confirmed_member_list(
     name: &str,
     answers: &BTreeMap<String, MemberResponse>,
     no_user: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
-    let unfit = |problem: &str| hindered(RefusalCode::AdoptionClusterUnsuitable, name, problem);
+    let unfit = |problem: &str| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, problem);
     let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
         return Err(unfit(
             "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",
         ));
     };
-    let asked = match answer.api.confirm_quorum(READ).await {
-        Ok(()) => answer.api.members(READ).await,
+    let asked = match answer.api.confirm_quorum(QUERY_TIMEOUT).await {
+        Ok(()) => answer.api.members(QUERY_TIMEOUT).await,
         Err(error) => Err(error),
     };
     asked.map_err(|error| {
@@ -283,11 +288,11 @@ async fn listed(
     })
 }
 
-const AUTHENTICATION: &str = "The cluster has authentication (RBAC) enabled (etcdctl auth enable), and the provider has no certificate for the user \
+const AUTH_ENABLED_MESSAGE: &str = "The cluster has authentication (RBAC) enabled (etcdctl auth enable), and the provider has no certificate for the user \
     root. Set the private key of the cluster's client CA in the provider (certificate_authorities), so that the provider can issue that certificate.";
 
 /// The order matters: with `client-cert-auth`, the gateway refuses every certificate that has a common name.
-const BY_PASSWORD: &str = "The cluster has authentication (RBAC) enabled, and its members run without client-cert-auth, so only passwords log in. The \
+const PASSWORD_AUTH_MESSAGE: &str = "The cluster has authentication (RBAC) enabled, and its members run without client-cert-auth, so only passwords log in. The \
     provider logs in as root with a certificate, which needs that option. This step changed nothing. Take these steps in this order:\n\n\
     1. Give each client of etcd's HTTP gateway, such as Patroni, a certificate without a common name. It keeps its password. With client-cert-auth, \
     the gateway refuses a certificate that has a common name.\n\
@@ -296,7 +301,7 @@ const BY_PASSWORD: &str = "The cluster has authentication (RBAC) enabled, and it
     4. Set the private key of the client CA in the provider (certificate_authorities), and import again.";
 
 /// The obstacles to adopting the members one at a time.
-fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
+fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
     let mut problems = Vec::new();
     let clusters: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();
     if clusters.len() > 1 {
@@ -357,11 +362,11 @@ fn to_imported_member(
         .iter()
         .find(|member| Some(member.id) == status.map(|status| status.member_id));
     Ok(ImportedMember {
-        keys: one.keys,
+        host_keys: one.host_keys,
         executable: one.service.executable,
         version: Some(one.version.to_string()),
         data_dir: Some(data_dir),
-        config: one.foreign_member.config,
+        extra_options: one.foreign_member.config,
         dropped_options: one.foreign_member.dropped_options,
         member_id: status.map(|status| format!("{:x}", status.member_id)),
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),

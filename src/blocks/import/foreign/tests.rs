@@ -1,6 +1,6 @@
 use super::*;
 
-fn status(member_id: u64) -> Status {
+fn healthy_status(member_id: u64) -> Status {
     Status {
         member_id,
         cluster_id: 0xc,
@@ -31,13 +31,16 @@ fn member(id: u64, name: &str) -> Member {
 
 fn problems_text(statuses: [Status; 2], members: &[Member]) -> String {
     let servers = ["a1".to_owned(), "b1".to_owned()];
-    problems(&servers.into_iter().zip(statuses).collect(), members).join(" ")
+    adoption_problems(&servers.into_iter().zip(statuses).collect(), members).join(" ")
 }
 
 #[test]
-fn a_cluster_that_is_well_and_known_whole_is_taken() {
+fn a_healthy_cluster_with_all_servers_listed_can_be_adopted() {
     assert_eq!(
-        problems_text([status(1), status(2)], &[member(1, "x"), member(2, "y")]),
+        problems_text(
+            [healthy_status(1), healthy_status(2)],
+            &[member(1, "x"), member(2, "y")]
+        ),
         ""
     );
 }
@@ -45,33 +48,33 @@ fn a_cluster_that_is_well_and_known_whole_is_taken() {
 #[test]
 fn unhealthy_and_unlisted_members_are_named() {
     let members = [member(1, "x"), member(2, "y"), member(3, "")];
-    let unknown = problems_text([status(1), status(2)], &members);
+    let unknown = problems_text([healthy_status(1), healthy_status(2)], &members);
     assert!(
         unknown.contains("a member 3 (never started, http://10.0.0.3:2380) that runs on none"),
         "{unknown}"
     );
-    let same = problems_text([status(1), status(1)], &members[..1]);
+    let same = problems_text([healthy_status(1), healthy_status(1)], &members[..1]);
     assert!(same.contains("Two of these servers are the same member"), "{same}");
     let learner = Status {
         is_learner: true,
-        ..status(2)
+        ..healthy_status(2)
     };
-    assert!(problems_text([status(1), learner], &members[..2]).contains("server b1 is a learner"));
+    assert!(problems_text([healthy_status(1), learner], &members[..2]).contains("server b1 is a learner"));
     let alone = Status {
         leader_id: 0,
-        ..status(2)
+        ..healthy_status(2)
     };
-    assert!(problems_text([status(1), alone], &members[..2]).contains("server b1 has no leader"));
+    assert!(problems_text([healthy_status(1), alone], &members[..2]).contains("server b1 has no leader"));
     let full = Status {
         errors: vec!["NOSPACE".into()],
-        ..status(2)
+        ..healthy_status(2)
     };
-    assert!(problems_text([status(1), full], &members[..2]).contains("server b1 reports: NOSPACE"));
+    assert!(problems_text([healthy_status(1), full], &members[..2]).contains("server b1 reports: NOSPACE"));
     let other = Status {
         cluster_id: 0xd,
-        ..status(2)
+        ..healthy_status(2)
     };
-    assert!(problems_text([status(1), other], &members[..2]).contains("a1 is in c, b1 is in d"));
+    assert!(problems_text([healthy_status(1), other], &members[..2]).contains("a1 is in c, b1 is in d"));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{ObservedForeignServer, READ};
-use crate::blocks::import::hindered;
+use super::{ObservedForeignServer, QUERY_TIMEOUT};
+use crate::blocks::import::import_error_with_code;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
@@ -18,13 +18,13 @@ use crate::plugin::value::Value;
 
 /// The certificates on the servers.
 #[derive(Default)]
-pub(super) struct Trust {
+pub(super) struct ForeignCertificates {
     /// As `certificate_authorities` has them, without keys.
     pub cas: Value,
     /// One member's certificate and key, borrowed to ask all members.
-    pub borrowed: Option<(String, Secret)>,
+    pub borrowed_cert_and_key: Option<(String, Secret)>,
     /// The certificate that each member shows to clients.
-    shown: BTreeMap<String, String>,
+    serving_certificates: BTreeMap<String, String>,
 }
 
 /// Reads the certificates. The authorities have to be the same on all servers, one for each kind.
@@ -36,8 +36,8 @@ pub(super) async fn read_certificates(
     name: &str,
     models: &BTreeMap<String, ServerModel>,
     seen: &BTreeMap<String, ObservedForeignServer>,
-) -> Result<Trust, Diagnostics> {
-    let read = run_on_each_server(connections, models, READ, false, |server, host| {
+) -> Result<ForeignCertificates, Diagnostics> {
+    let read = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |server, host| {
         let files = seen[server].foreign_member.certificates.clone();
         async move {
             let script = Script::new("reading the CA certificates")
@@ -56,13 +56,13 @@ pub(super) async fn read_certificates(
         }
     })
     .await;
-    let mut trust = Trust::default();
+    let mut trust = ForeignCertificates::default();
     // Compare the certificates, not their text: one certificate may be formatted in several ways.
     let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
     for (server, files) in read {
         let files = files.map_err(|error| {
             let problem = format!("Server {server} could not be queried: {error}.");
-            hindered(RefusalCode::ImportUnreachable, name, &problem)
+            import_error_with_code(RefusalCode::ImportUnreachable, name, &problem)
         })?;
         let ([peer, client, certificate, key], unreadable) = files;
         if !unreadable.is_empty() {
@@ -70,7 +70,11 @@ pub(super) async fn read_certificates(
                 "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
                 unreadable.join(", ")
             );
-            return Err(hindered(RefusalCode::AdoptionMemberUnsuitable, name, &problem));
+            return Err(import_error_with_code(
+                RefusalCode::AdoptionMemberUnsuitable,
+                name,
+                &problem,
+            ));
         }
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
             let Some((fingerprint, text)) = file.as_deref().and_then(parse_single_ca) else {
@@ -78,12 +82,18 @@ pub(super) async fn read_certificates(
                     "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
                      several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
                 );
-                return Err(hindered(RefusalCode::AdoptionUnsupportedCa, name, &problem));
+                return Err(import_error_with_code(
+                    RefusalCode::AdoptionUnsupportedCa,
+                    name,
+                    &problem,
+                ));
             };
             authorities[all].entry(fingerprint).or_insert(text);
         }
-        trust.shown.extend(certificate.clone().map(|text| (server, text)));
-        trust.borrowed = trust.borrowed.or(certificate.zip(key.map(Secret::new)));
+        trust
+            .serving_certificates
+            .extend(certificate.clone().map(|text| (server, text)));
+        trust.borrowed_cert_and_key = trust.borrowed_cert_and_key.or(certificate.zip(key.map(Secret::new)));
     }
     let mut kinds = BTreeMap::new();
     for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
@@ -93,7 +103,11 @@ pub(super) async fn read_certificates(
                 members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
                 With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
             );
-            return Err(hindered(RefusalCode::AdoptionUnsupportedCa, name, &problem));
+            return Err(import_error_with_code(
+                RefusalCode::AdoptionUnsupportedCa,
+                name,
+                &problem,
+            ));
         };
         let authority = object!(AUTHORITY {
             certificate: certificate.as_str(),
@@ -113,15 +127,15 @@ fn parse_single_ca(text: &str) -> Option<(String, String)> {
     (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
 }
 
-impl Trust {
+impl ForeignCertificates {
     /// The names in the member's old certificate for clients that the new one will lack.
-    pub(super) fn lost_names(
+    pub(super) fn lost_certificate_names(
         &self,
         server: &str,
         servers: &BTreeMap<String, ServerModel>,
         domain: &str,
     ) -> Vec<String> {
-        let Some(info) = self.shown.get(server).and_then(|text| parse(text).ok()) else {
+        let Some(info) = self.serving_certificates.get(server).and_then(|text| parse(text).ok()) else {
             return Vec::new();
         };
         let mut stay = vec![

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{AccessEntity, Claim};
-use crate::blocks::access::updating::{self, Cause};
+use crate::blocks::access::claims::{AccessEntity, EntityClaim};
+use crate::blocks::access::updating::{self, ApplyReason};
 use crate::blocks::access::{
-    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
+    perform_calls, plan_destroy, plan_resource, refresh_response,
 };
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::access::AUTH;
@@ -36,10 +37,10 @@ impl AuthResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::from_block(&self.connections, state)?
-            .enter_to_refresh()
+        let api = TargetCluster::from_block(&self.connections, state)?
+            .connect_for_refresh()
             .await?;
-        if !is_enabled(&api).await? {
+        if !is_auth_enabled(&api).await? {
             return Ok(None);
         }
         let private = AccessEntity::from_block(KIND, state)
@@ -50,54 +51,57 @@ impl AuthResource {
 
     async fn switch_on(
         &self,
-        cluster: &Cluster<'_>,
+        cluster: &TargetCluster<'_>,
         api: &MemberApi,
-        claim: &mut Claim<'_>,
+        claim: &mut EntityClaim<'_>,
     ) -> Result<(), AccessError> {
-        let enabled = is_enabled(api).await?;
-        claim.take(api, enabled).await?;
+        let enabled = is_auth_enabled(api).await?;
+        claim.take_ownership(api, enabled).await?;
         if enabled {
             return Ok(());
         }
-        let without = cluster.without_root().await;
+        let without = cluster.servers_without_root_cert().await;
         if !without.is_empty() {
-            return Err(AccessError::Cluster(format!(
+            return Err(AccessError::InvalidCluster(format!(
                 "the certificate of etcd's user root (operator.crt) is missing on {}. Without it, the provider could no longer query these members \
                  once authentication is enabled. Apply the members first: a plan shows the missing file as their drift",
                 without.join(", ")
             )));
         }
-        let role = api.role_permissions(access::ROOT, READ).await?.is_some();
-        let user = api.user_roles(access::ROOT, READ).await?;
-        perform(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
+        let role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
+        let user = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
+        perform_calls(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
         // As root: that is what everything from now on depends on.
-        Ok(api.confirm_quorum(READ).await?)
+        Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }
 
     async fn switch_off(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let thing = AccessEntity::from_block(KIND, prior);
         // The create after this finds it on.
-        if thing.is_replaced(private) {
+        if thing.is_being_replaced(private) {
             return Ok(());
         }
-        let api = Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
-        if belongs_to_another(&self.connections, &thing, &api, private).await? {
+        let api = TargetCluster::from_block(&self.connections, prior)?
+            .connect_for_delete()
+            .await?;
+        if is_owned_by_newer_object(&self.connections, &thing, &api, private).await? {
             return Ok(());
         }
-        if is_enabled(&api).await? {
-            api.auth_disable(READ).await?;
+        if is_auth_enabled(&api).await? {
+            api.auth_disable(REFRESH_TIMEOUT).await?;
         }
-        Ok(thing.forget(&api).await?)
+        Ok(thing.delete_owner_record(&api).await?)
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let only_claim = Cause::from_plan(&request.prior, &request.planned, &request.private) == Cause::Claim;
-        let work = async |cluster: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| match only_claim {
-            true => Ok(claim.take(api, true).await?),
+        let only_claim =
+            ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost;
+        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| match only_claim {
+            true => Ok(claim.take_ownership(api, true).await?),
             false => self.switch_on(cluster, api, claim).await,
         };
         let named = (KIND, "Access control", AUTH.cluster().to_path());
-        updating::apply(&self.connections, named, &request, work).await
+        updating::create_or_update(&self.connections, named, &request, work).await
     }
 }
 
@@ -128,7 +132,7 @@ impl Resource for AuthResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity(None)
+        import::identity_attributes(None)
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -136,7 +140,7 @@ impl Resource for AuthResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, None).await
+        import::import_resource(&self.connections, self.name(), &request, None).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -145,7 +149,7 @@ impl Resource for AuthResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let needs_tls = needs_tls(&request.planned);
-        let mut response = plan(&self.connections, KIND, request);
+        let mut response = plan_resource(&self.connections, KIND, request);
         response.diagnostics.append(needs_tls);
         response
     }
@@ -156,7 +160,7 @@ impl Resource for AuthResource {
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
-        looked(&self.connections, "Access control", request, found).await
+        refresh_response(&self.connections, "Access control", request, found).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -169,6 +173,6 @@ impl Resource for AuthResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.switch_off(&request.prior, &request.private).await;
-        deleted(&self.connections, (KIND, "Access control"), request, outcome).await
+        delete_response(&self.connections, (KIND, "Access control"), request, outcome).await
     }
 }

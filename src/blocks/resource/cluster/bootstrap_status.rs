@@ -2,8 +2,8 @@
 
 use super::refusals::ClusterRefusal;
 use super::{ClusterResource, to_model};
-use crate::backend::etcd::cluster::cleanup::Before;
-use crate::blocks::ownership::bootstrapped::{is_lost, observed_bootstrapped};
+use crate::backend::etcd::cluster::cleanup::PriorCluster;
+use crate::blocks::ownership::bootstrapped::{is_all_data_lost, observed_bootstrapped};
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
 use crate::config::schema::cluster::CLUSTER;
@@ -17,10 +17,10 @@ impl ClusterResource {
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match observed_bootstrapped(&self.connections, prior, CLUSTER.token()) {
             None if is_at_stake(prior, planned) => {
-                let before = Before {
+                let before = PriorCluster {
                     cluster: to_model(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
-                    phase: phase_from_state(prior),
+                    bootstrap_phase: phase_from_state(prior),
                 };
                 before.query_bootstrapped(&self.connections).await
             }
@@ -30,7 +30,7 @@ impl ClusterResource {
 
     /// Refuses a new cluster with the token of a lost one. It would have the same IDs, and neither clients nor old members could tell them apart.
     pub(super) fn check_lost_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
-        match prior.is_null() && is_lost(&self.connections, planned, CLUSTER.token()) {
+        match prior.is_null() && is_all_data_lost(&self.connections, planned, CLUSTER.token()) {
             true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
             false => Diagnostics::new(),
         }
@@ -56,17 +56,17 @@ pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
 ///
 /// # Errors
 /// If the state can't be read. A cluster that is in it is never taken for a new one.
-pub(super) fn before(prior: &Value) -> Result<Option<Before>, Diagnostics> {
+pub(super) fn before(prior: &Value) -> Result<Option<PriorCluster>, Diagnostics> {
     if prior.is_null() {
         return Ok(None);
     }
     let mut diagnostics = Diagnostics::new();
     let topology = model::topology(prior, &Path::root(), &mut diagnostics);
     match (from_value(&prior.unknown_as_null()), topology) {
-        (Ok(cluster), Some(topology)) => Ok(Some(Before {
+        (Ok(cluster), Some(topology)) => Ok(Some(PriorCluster {
             cluster,
             topology,
-            phase: phase_from_state(prior),
+            bootstrap_phase: phase_from_state(prior),
         })),
         (Err(error), _) => Err(Diagnostic::error("The state of the cluster can't be read", error.to_string()).into()),
         (_, None) => Err(diagnostics),

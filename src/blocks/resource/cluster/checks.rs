@@ -6,9 +6,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring, rolling_back};
-use crate::blocks::ownership::bootstrapped::{as_known, is_lost};
-use crate::blocks::ownership::older_state::note_servers;
-use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, replacing, size};
+use crate::blocks::ownership::bootstrapped::{is_all_data_lost, with_known_bootstrap_phase};
+use crate::blocks::ownership::outdated_state::record_cluster_servers;
+use crate::blocks::ownership::{cluster_destroy_notes, machine_replacement, rebootstrap, shrinking};
 use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
@@ -52,7 +52,7 @@ impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
         let (prior, config) = (&request.prior, &request.config);
         let founded = self.is_bootstrapped_for_plan(prior, &request.planned).await;
-        let known = &as_known(prior, founded);
+        let known = &with_known_bootstrap_phase(prior, founded);
         let intent = self.intent(prior, &request.planned, founded);
 
         let (mut planned, mut of_values) = plan::refine(prior, request.planned, config, founded);
@@ -83,7 +83,8 @@ impl ClusterResource {
             planned: &planned,
         };
         // Of two plans that conflict, the later one finds the other's note while it writes its own.
-        let conflicts = rebootstrap::comes_or_stays(&self.connections, rebootstrap::ETCD, known, &planned);
+        let conflicts =
+            rebootstrap::plan_create_or_keep(&self.connections, rebootstrap::ETCD_RESOURCE_TYPES, known, &planned);
         let diagnostics = self.check(&plan, of_values, conflicts).await;
         self.note(&plan, snapshot, recovery.as_ref());
         PlanResponse {
@@ -111,7 +112,7 @@ impl ClusterResource {
         };
         let cluster = if founded == Some(false) {
             ClusterExistence::NotBootstrapped
-        } else if is_lost(&self.connections, prior, CLUSTER.token()) {
+        } else if is_all_data_lost(&self.connections, prior, CLUSTER.token()) {
             ClusterExistence::DataLost
         } else if prior
             .known(CLUSTER.adopted_from())
@@ -139,7 +140,7 @@ impl ClusterResource {
             (ALL,              ready(of_values).boxed()),
             (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == MayReplaceLostCluster) }.boxed()),
             (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
-            (&[UpdateExisting],        async { size::check_plan(prior, planned).into_iter().collect() }.boxed()),
+            (&[UpdateExisting],        async { shrinking::warn_if_cluster_shrinks_first(prior, planned).into_iter().collect() }.boxed()),
             (NEW,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
             (ALL,              async { self.check_ca_keys(planned) }.boxed()),
             (ALL,              async { self.check_logins(prior, planned) }.boxed()),
@@ -171,14 +172,14 @@ impl ClusterResource {
         } else if let Some(token) = prior.known(CLUSTER.token()) {
             let session = self.connections.session(token);
             if !NEW.contains(&intent) {
-                note_servers(&session, prior, planned);
+                record_cluster_servers(&session, prior, planned);
             }
             if planned.known(CLUSTER.token()) == Some(token) {
                 session.plans.record_cluster_stays();
             }
         }
         if intent != Destroy && prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
-            cluster_destroy_notes::note_replacement(if prior.is_null() { planned } else { prior });
+            cluster_destroy_notes::record_possible_replacement(if prior.is_null() { planned } else { prior });
         }
     }
 
@@ -186,7 +187,7 @@ impl ClusterResource {
         let session = self
             .connections
             .session(prior.known(CLUSTER.token()).unwrap_or_default());
-        replacing::judge_plan(&session, prior, planned, Box::pin(self.members_down(prior))).await
+        machine_replacement::check_quorum_risk(&session, prior, planned, Box::pin(self.members_down(prior))).await
     }
 
     fn check_ca_keys(&self, planned: &Value) -> Diagnostics {

@@ -8,11 +8,11 @@ use super::preflight;
 use super::refusals::ClusterRefusal;
 use super::restoring::unusable;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::cleanup::Before;
+use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
-use crate::backend::etcd::cluster::restoring::Restoring;
-use crate::blocks::ownership::previous::{how_to_keep, set_aside};
-use crate::blocks::ownership::rerouting;
+use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
+use crate::blocks::ownership::address_change;
+use crate::blocks::ownership::earlier_cluster::{keep_existing_cluster_advice, moved_aside_data_warning};
 use crate::config::distribution::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
@@ -30,11 +30,15 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
 /// The diagnostics of a change. For the servers that leave, see [`left`].
-pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterOutcome<Restoring>) -> Diagnostics {
+pub(super) fn reconcile_diagnostics(
+    change: &ClusterBackend<'_>,
+    done: &ClusterOutcome<BootstrapSnapshot>,
+) -> Diagnostics {
     let cluster = &change.cluster.name;
-    let mut diagnostics: Diagnostics = set_aside(Distribution::Etcd, cluster, &done.moved_aside_data_dirs)
-        .into_iter()
-        .collect();
+    let mut diagnostics: Diagnostics =
+        moved_aside_data_warning(Distribution::Etcd, cluster, &done.moved_aside_data_dirs)
+            .into_iter()
+            .collect();
     match &done.error {
         None | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::OldMembersNotRemoved(_)) => {}
         Some(ReconcileClusterError::SnapshotUnusable(message)) => diagnostics.push(unusable(message)),
@@ -55,11 +59,11 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
             | ReconcileClusterError::QuorumOnOldMachines(_)),
         ) => {
             let servers = change
-                .before()
+                .prior_cluster()
                 .map(|before| (&before.cluster.servers, &change.cluster.servers));
-            diagnostics.extend(
-                servers.and_then(|servers| rerouting::refusal((Distribution::Etcd, cluster), obstacle, servers)),
-            );
+            diagnostics.extend(servers.and_then(|servers| {
+                address_change::address_change_refusal((Distribution::Etcd, cluster), obstacle, servers)
+            }));
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
             diagnostics.append(refusals(
@@ -70,7 +74,7 @@ pub(super) fn reconcile_diagnostics(change: &ClusterBackend<'_>, done: &ClusterO
         }
         Some(ReconcileClusterError::ServerRemovalRefused(refused)) => {
             let refusal = change
-                .before()
+                .prior_cluster()
                 .and_then(|before| server_removal_error(before, change.topology, refused));
             diagnostics.extend(refusal);
         }
@@ -169,7 +173,11 @@ fn refusals(
             "A cluster is bootstrapped on all of its servers or on none, so this step changed nothing on any server.",
         );
         if std::mem::take(&mut is_there) {
-            detail.push_str(&how_to_keep(Distribution::Etcd, cluster.as_str(), servers));
+            detail.push_str(&keep_existing_cluster_advice(
+                Distribution::Etcd,
+                cluster.as_str(),
+                servers,
+            ));
         }
         let at = CLUSTER.servers().entry_path(server);
         let at = match reasons.first() {
@@ -184,7 +192,7 @@ fn refusals(
 
 /// One error for all servers that may not leave the map.
 fn server_removal_error(
-    before: &Before,
+    before: &PriorCluster,
     now: &Topology,
     refused: &BTreeMap<String, server_removal::ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
 use super::{ClusterResource, plan};
-use crate::blocks::import::{ImportedCluster, ImportedMember, find, given, refused};
+use crate::blocks::import::{ImportedCluster, ImportedMember, import_error, import_id, read_cluster};
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster as model;
 use crate::config::schema::cluster::CLUSTER;
@@ -39,16 +39,16 @@ impl ClusterResource {
     }
 
     async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
-        let given = given::cluster(request, "etcd_cluster")?;
-        let found = find(&self.connections, &given).await?;
+        let given = import_id::parse_cluster_import(request, "etcd_cluster")?;
+        let found = read_cluster(&self.connections, &given).await?;
         let mut diagnostics = adoption_warnings(&found);
-        let mut state = found.cluster;
+        let mut state = found.cluster_attributes;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
-            diagnostics.append(refused("etcd_cluster", "These servers can't form a cluster."));
+            diagnostics.append(import_error("etcd_cluster", "These servers can't form a cluster."));
             return Err(diagnostics);
         };
-        state.set(CLUSTER.id(), given.cluster.as_str());
+        state.set(CLUSTER.id(), given.cluster_name.as_str());
         state.set(CLUSTER.members(), plan::members(&topology));
         let foreign = given.adopted_from.is_some();
         // A running cluster was founded, wherever its data is. For the rest, the read that follows looks at the servers.
@@ -56,10 +56,10 @@ impl ClusterResource {
             CLUSTER.founding(),
             if foreign { BOOTSTRAPPED.into() } else { Value::Null },
         );
-        let keys = self.connections.ca_keys(&given.cluster);
+        let keys = self.connections.ca_keys(&given.cluster_name);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
-            let cluster = given.cluster.as_str();
+            let cluster = given.cluster_name.as_str();
             diagnostics.push(Warning::CaKeysUnknown { cluster, foreign }.into());
         }
         Ok((state, diagnostics))
@@ -68,7 +68,7 @@ impl ClusterResource {
 
 /// Warns of what the members of a cluster that was made by other means do not keep.
 fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
-    let names = sorted_union(&found.members, |member| &member.lost_names);
+    let names = sorted_union(&found.members, |member| &member.lost_certificate_names);
     let options = sorted_union(&found.members, |member| &member.dropped_options);
     let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
     let lines = differing_options(&found.members);
@@ -77,19 +77,22 @@ fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
         (!names.is_empty()).then_some(Warning::NamesLost { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         found
-            .advertises_otherwise
+            .has_unsupported_client_urls
             .then(|| Warning::AdvertisedUrlsChange { urls: urls.collect() }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
 
 fn differing_options(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
-    let options: BTreeSet<&String> = members.values().flat_map(|member| member.config.keys()).collect();
+    let options: BTreeSet<&String> = members
+        .values()
+        .flat_map(|member| member.extra_options.keys())
+        .collect();
     let mut lines = Vec::new();
     for option in options {
         let values = members
             .iter()
-            .map(|(server, member)| (server, member.config.get(option)));
+            .map(|(server, member)| (server, member.extra_options.get(option)));
         if values.clone().map(|(_, value)| value).collect::<BTreeSet<_>>().len() > 1 {
             lines.extend(values.map(|(server, value)| match value {
                 Some(value) => format!("{server}: {option} = {value:?}"),

@@ -33,15 +33,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::etcd::cluster::READ;
-use crate::backend::etcd::cluster::cleanup::{Before, Previous};
+use crate::backend::etcd::cluster::OBSERVE_CONNECT_TIMEOUT;
+use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
-use crate::backend::etcd::cluster::refreshing::observed;
+use crate::backend::etcd::cluster::refresh::observe_for_refresh;
 use crate::backend::etcd::cluster::servers::bootstrap_decision_input;
-use crate::backend::etcd::cluster::survivor::Recovering;
-use crate::blocks::ownership::bootstrapped::note_refresh;
-use crate::blocks::ownership::replacing::{self, Holds};
-use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, size};
+use crate::backend::etcd::cluster::survivor::RecoveryBackend;
+use crate::blocks::ownership::bootstrapped::record_refreshed_phase;
+use crate::blocks::ownership::machine_replacement::{self, RefreshedContents};
+use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, shrinking};
 use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED, phase_from_state};
 use crate::config::model::cluster::ClusterModel;
@@ -85,19 +85,19 @@ impl ClusterResource {
     /// Makes the new cluster of a recovery or a rollback. Returns the revision that it has at least, and puts its first server into `state`.
     async fn recover(
         &self,
-        (before, known): (&Before, &ClusterPrivateState),
+        (before, private_state): (&PriorCluster, &ClusterPrivateState),
         recovery: &recovering::Planned,
         (target, state): (rolling_back::Target<'_>, &mut Value),
-        within: Duration,
+        connect_timeout: Duration,
     ) -> (i64, Diagnostics) {
         // The authorities are there still, and the members let in whom they let in before.
-        let old = Recovering {
+        let old = RecoveryBackend {
             connections: &self.connections,
-            before: &before.cluster,
+            prior_cluster: &before.cluster,
             topology: &before.topology,
-            known,
-            within,
-            not_bumped: std::sync::OnceLock::new(),
+            private_state,
+            connect_timeout,
+            revision_was_not_bumped: std::sync::OnceLock::new(),
         };
         let at_least = target.known_revision.saturating_add(REVISION_BUMP);
         match &recovery.source {
@@ -113,7 +113,7 @@ impl ClusterResource {
     }
 
     /// A create or an update. Refused before anything was written, it leaves the state as it was.
-    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn carry_out(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
         let ApplyRequest {
             prior,
             planned,
@@ -158,14 +158,21 @@ impl ClusterResource {
         };
         let moved = servers_with_new_peer_port(&prior, &state);
         let establishing = || {
-            let previous = before.as_ref().map(|before| Previous {
+            let previous = before.as_ref().map(|before| ClusterCleanup {
                 connections: &self.connections,
-                before,
-                within,
+                prior: before,
+                connect_timeout,
             });
             let tried = (fresh.clone(), moved.clone());
             random_hex_token().map(|nonce| {
-                ClusterBackend::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
+                ClusterBackend::new(
+                    &self.connections,
+                    (&cluster, &topology),
+                    previous,
+                    tried,
+                    connect_timeout,
+                    nonce,
+                )
             })
         };
         let (backend, trial) = match (establishing(), establishing()) {
@@ -184,7 +191,7 @@ impl ClusterResource {
         if let (Some(recovery), Some(before)) = (&recovery, &before) {
             // There is no way back from a recovery. So servers that come with it are tried out first.
             if !fresh.is_empty() {
-                let verdict = trial.try_out().await;
+                let verdict = trial.preflight_new_servers().await;
                 if verdict.has_errors() {
                     diagnostics.append(preflight::diagnostics(&cluster.name, &verdict));
                 }
@@ -198,7 +205,7 @@ impl ClusterResource {
                         .unwrap_or_default(),
                 };
                 let (revision, of_recovery) = self
-                    .recover((before, &known), recovery, (target, &mut state), within)
+                    .recover((before, &known), recovery, (target, &mut state), connect_timeout)
                     .await;
                 raised_revision = Some(revision);
                 diagnostics.append(of_recovery);
@@ -208,9 +215,19 @@ impl ClusterResource {
             }
         }
         let session = self.connections.session(cluster.token());
-        let established = reconcile_cluster(&backend, &session, &backend.change(recovery.is_some()), within).await;
+        let established = reconcile_cluster(
+            &backend,
+            &session,
+            &backend.cluster_change(recovery.is_some()),
+            connect_timeout,
+        )
+        .await;
         let of_change = diagnostics::reconcile_diagnostics(&backend, &established);
-        diagnostics.append(size::add_to_errors(of_change, &session, cluster.servers.len()));
+        diagnostics.append(shrinking::add_voter_count_to_errors(
+            of_change,
+            &session,
+            cluster.servers.len(),
+        ));
         for name in established.unreachable_servers.keys() {
             session
                 .once_per_run
@@ -223,7 +240,7 @@ impl ClusterResource {
             return refused(diagnostics);
         }
         backend
-            .end_links(&servers_still_in_cluster(&established.cleanup_outcomes))
+            .close_removed_servers_links(&servers_still_in_cluster(&established.cleanup_outcomes))
             .await;
         let found = &established.preflight_measurements;
         diagnostics.append(measured::complete(&mut state, &prior, found, &topology, &config));
@@ -348,9 +365,12 @@ impl Resource for ClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        cluster_destroy_notes::note_destroy(prior);
+        cluster_destroy_notes::record_planned_destroy(prior);
         let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
-        (private, rebootstrap::goes(&self.connections, rebootstrap::ETCD, prior))
+        (
+            private,
+            rebootstrap::plan_delete(&self.connections, rebootstrap::ETCD_RESOURCE_TYPES, prior),
+        )
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
@@ -382,8 +402,8 @@ impl Resource for ClusterResource {
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), CREATE);
-        rebootstrap::done(rebootstrap::ETCD, &request.planned);
-        cluster_destroy_notes::note_created(&request.planned);
+        rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.planned);
+        cluster_destroy_notes::record_created(&request.planned);
         self.carry_out(request, within).await
     }
 
@@ -393,26 +413,27 @@ impl Resource for ClusterResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.prior, CLUSTER.timeouts().delete(), READ);
+        let connect_timeout =
+            timeouts::get_or_default(&request.prior, CLUSTER.timeouts().delete(), OBSERVE_CONNECT_TIMEOUT);
         let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
         if let Some(refusal) =
             unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
         {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
-        rebootstrap::done(rebootstrap::ETCD, &request.prior);
+        rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
         if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {
-            let before = Before {
+            let before = PriorCluster {
                 cluster,
                 topology,
-                phase: phase_from_state(&request.prior),
+                bootstrap_phase: phase_from_state(&request.prior),
             };
-            let previous = Previous {
+            let previous = ClusterCleanup {
                 connections: &self.connections,
-                before: &before,
-                within,
+                prior: &before,
+                connect_timeout,
             };
             let servers = before.cluster.servers.keys().cloned().collect();
             let left = clean_up_all_servers(&previous, &servers).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::backend::etcd::cluster::observation::ca_digests;
-use crate::blocks::ownership::older_state::OlderState;
+use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
@@ -37,8 +37,8 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
         cas: &trusted_cas(prior) | &trusted_cas(planned),
     };
     let found = match find_outdated_state_evidence(&known, &shown)? {
-        OutdatedStateEvidence::UnknownToken(servers) => OlderState::Token(servers),
-        OutdatedStateEvidence::UnknownCas(servers) => OlderState::UnknownCas(servers),
+        OutdatedStateEvidence::UnknownToken(servers) => OutdatedStateRefusal::UnknownToken(servers),
+        OutdatedStateEvidence::UnknownCas(servers) => OutdatedStateRefusal::UnknownCas(servers),
     };
-    Some(found.refusal(prior.known(CLUSTER.name())?))
+    Some(found.into_diagnostic(prior.known(CLUSTER.name())?))
 }

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::survivor::Recovering;
+use crate::backend::etcd::cluster::survivor::RecoveryBackend;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::consent::{
@@ -204,28 +204,31 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 }
 
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
-pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
+pub(super) async fn run(recovering: &RecoveryBackend<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
     let wanted = RecoveryRequest {
         old_token: planned.before.clone(),
         new_token: planned.after.clone(),
         survivor: survivor.to_owned(),
         lost_servers: planned.lost.clone(),
-        removed_servers: recovering.known.removed_servers.clone(),
+        removed_servers: recovering.private_state.removed_servers.clone(),
     };
     diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
 }
 
 /// The errors of a recovery or a rollback, or the warnings of one that met no obstacle.
 pub(super) fn diagnostics(
-    recovering: &Recovering<'_>,
+    recovering: &RecoveryBackend<'_>,
     planned: &Planned,
     obstacle: Option<&RecoveryError>,
 ) -> Diagnostics {
     let Some(obstacle) = obstacle else {
-        let warning = recovering.not_bumped.get().map(|()| Warning::RevisionNotBumped.into());
+        let warning = recovering
+            .revision_was_not_bumped
+            .get()
+            .map(|()| Warning::RevisionNotBumped.into());
         return warning.into_iter().collect();
     };
-    let cluster = &recovering.before.name;
+    let cluster = &recovering.prior_cluster.name;
     let errors: Diagnostics = match obstacle {
         RecoveryError::Refused(reasons) => refusals(cluster, planned, reasons),
         RecoveryError::FencingFailed(failed) => failed

@@ -1,8 +1,8 @@
 //! Reads a cluster back from its servers.
 
 use super::*;
-use crate::backend::etcd::cluster::observation::Observation;
-use crate::backend::etcd::cluster::strangers;
+use crate::backend::etcd::cluster::observation::ServerObservation;
+use crate::backend::etcd::cluster::unknown_hosts_entries;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::foreign_service;
@@ -15,9 +15,10 @@ impl ClusterResource {
         let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
             return Vec::new();
         };
-        let etcd_client = client_with_borrowed_certificate(&self.connections, &cluster, &topology, READ)
-            .await
-            .ok();
+        let etcd_client =
+            client_with_borrowed_certificate(&self.connections, &cluster, &topology, OBSERVE_CONNECT_TIMEOUT)
+                .await
+                .ok();
         let unit = unit_name(topology.cluster_name());
         observe_member_states(etcd_client.as_ref(), &self.connections, &cluster, &unit)
             .await
@@ -30,7 +31,7 @@ impl ClusterResource {
             return false;
         };
         let has_no_member = |(name, server)| async move {
-            let Ok(host) = self.connections.connect(server, READ, false).await else {
+            let Ok(host) = self.connections.connect(server, OBSERVE_CONNECT_TIMEOUT, false).await else {
                 return false;
             };
             let sight = foreign_service::observe_foreign_service(&host, &cluster.name, service, None).await;
@@ -51,15 +52,15 @@ impl ClusterResource {
         let unwritten = &private.unwritten_servers;
         let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
         let asked = with_authorities.as_ref().unwrap_or(cluster);
-        let mut observed = observed(&self.connections, asked, topology, phase_from_state(&state)).await;
+        let mut observed = observe_for_refresh(&self.connections, asked, topology, phase_from_state(&state)).await;
         let names = observed
             .values()
             .flatten()
-            .flat_map(|seen| seen.addresses.keys().cloned())
+            .flat_map(|seen| seen.peer_addresses.keys().cloned())
             .collect();
-        let kept = strangers::kept(&self.connections, asked, topology, names).await;
+        let kept = unknown_hosts_entries::host_names_to_keep(&self.connections, asked, topology, names).await;
         for seen in observed.values_mut().flatten() {
-            seen.addresses.retain(|name, _| !kept.contains(name));
+            seen.peer_addresses.retain(|name, _| !kept.contains(name));
         }
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
@@ -67,8 +68,12 @@ impl ClusterResource {
         for (name, outcome) in &observed {
             match outcome {
                 Ok(observation) => {
-                    let mut peers = plan::peers(&observation.addresses);
-                    for warning in links::drift_warnings(name, &observation.stopped, observation.keys_due) {
+                    let mut peers = plan::peers(&observation.peer_addresses);
+                    for warning in links::drift_warnings(
+                        name,
+                        &observation.stopped_connectivity_units,
+                        observation.link_keys_need_rotation,
+                    ) {
                         diagnostics.push(warning);
                         peers.clear();
                     }
@@ -112,8 +117,9 @@ impl ClusterResource {
         state.set(CLUSTER.links(), links::links_attribute_value(topology));
         measured::remember(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, seen)| {
-            let is_own =
-                |seen: &Observation| !seen.adopting && seen.holding.cluster_token.as_deref() == Some(cluster.token());
+            let is_own = |seen: &ServerObservation| {
+                !seen.adoption_is_unfinished && seen.contents.cluster_token.as_deref() == Some(cluster.token())
+            };
             cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
         });
         private
@@ -128,26 +134,35 @@ impl ClusterResource {
             refreshed.all_data_is_lost && self.awaits_adoption(cluster, &state, &private.adopted_servers).await;
         refreshed.all_data_is_lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
-        diagnostics.append(note_refresh(&session, Distribution::Etcd, &mut state, refreshed));
+        diagnostics.append(record_refreshed_phase(
+            &session,
+            Distribution::Etcd,
+            &mut state,
+            refreshed,
+        ));
         let shown = observed
             .iter()
-            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
+            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.token_and_cas())));
         session.observations.record_tokens_and_cas(shown.collect());
         session.observations.record_no_server_has_data(
             !awaits_adoption
                 && observed
                     .values()
-                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.member_data_dir.is_none())),
+                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.contents.member_data_dir.is_none())),
         );
         let machines = observed.iter().map(|(name, seen)| {
-            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
-                holding if holding.member_data_dir.is_some() => Holds::Data,
-                holding if holding.cluster_token.is_some() || !seen.addresses.is_empty() => Holds::Files,
-                _ => Holds::Nothing,
-            });
+            let holds = seen
+                .as_ref()
+                .map_or(RefreshedContents::Unreachable, |seen| match &seen.contents {
+                    holding if holding.member_data_dir.is_some() => RefreshedContents::MemberData,
+                    holding if holding.cluster_token.is_some() || !seen.peer_addresses.is_empty() => {
+                        RefreshedContents::FilesWithoutData
+                    }
+                    _ => RefreshedContents::NoClusterFiles,
+                });
             (name.as_str(), holds)
         });
-        let of_new_machines = replacing::note_machines(&session, &state, unwritten, machines);
+        let of_new_machines = machine_replacement::record_unavailable_servers(&session, &state, unwritten, machines);
         if !awaits_adoption {
             diagnostics.append(of_new_machines);
         }

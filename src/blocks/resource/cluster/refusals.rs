@@ -1,6 +1,6 @@
 //! The refusals of a cluster that no loop makes. `docs/guides/codes.md` lists their codes.
 
-use crate::blocks::ownership::rebootstrap::TAINTED;
+use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::Diagnostic;
@@ -150,7 +150,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                      and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {name} in `servers`, \
                      remove the member in one apply, and remove the server in the next. This is needed with `create_before_destroy`, where Terraform \
                      deletes members last.\n\nIf the member is in no Terraform state, keep server {name} in `servers` and add its etcd_member: `terraform \
-                     apply` takes the member over.{TAINTED}"
+                     apply` takes the member over.{UNTAINT_ADVICE}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
@@ -159,7 +159,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "{directory} on server {name} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
                      or is in no Terraform state. Put server {name} back into `servers` with an etcd_member on it, and apply. Remove the server \
-                     after other members have joined. If you don't need the data, move the directory away.{TAINTED}"
+                     after other members have joined. If you don't need the data, move the directory away.{UNTAINT_ADVICE}"
                 );
                 let summary = format!("Server {name} still holds data of the cluster");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))

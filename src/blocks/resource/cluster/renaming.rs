@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 
-use crate::backend::etcd::cluster::cleanup::Before;
+use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::servers::observe;
 use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
@@ -50,12 +50,15 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
 }
 
 /// The member that the machine of a server holds, as the state has that server.
-async fn holds(connections: &Connections, cluster: &ClusterModel, before: &Before, name: &str) -> Option<String> {
+async fn holds(connections: &Connections, cluster: &ClusterModel, before: &PriorCluster, name: &str) -> Option<String> {
     let host = connections
         .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, false)
         .await
         .ok()?;
-    let mut seen = observe(&host, &before.topology, name, None).await.ok()?.observed();
+    let mut seen = observe(&host, &before.topology, name, None)
+        .await
+        .ok()?
+        .to_decision_input();
     seen.flag_foreign_token(cluster.token());
     seen.machine.member_name
 }

@@ -33,11 +33,11 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
     if revoked.is_empty() {
         return Diagnostics::new();
     }
-    let seen = certificates::observe(connections, cluster).await;
+    let seen = certificates::observe_certificates(connections, cluster).await;
     let mut diagnostics = Diagnostics::new();
     for (server, certificates) in &seen {
         let Ok(certificates) = certificates else { continue };
-        for (file, serial) in certificates.serials() {
+        for (file, serial) in certificates.serial_numbers() {
             if revoked.contains(&serial) {
                 let refusal = ClusterRefusal::CertificateInUse {
                     cluster: &cluster.name,

@@ -9,8 +9,8 @@ use super::recovering::{self, Planned, Source};
 use super::refusals::ClusterRefusal;
 use super::restoring;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::rolling_back::RollingBack;
-use crate::backend::etcd::cluster::survivor::Recovering;
+use crate::backend::etcd::cluster::rollback::RollbackBackend;
+use crate::backend::etcd::cluster::survivor::RecoveryBackend;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
 use crate::config::schema::cluster::CLUSTER;
@@ -122,7 +122,7 @@ pub(super) struct Target<'a> {
 
 /// Gives up the old cluster, and begins the new one from `file`. Safe to repeat.
 pub(super) async fn run(
-    old: &Recovering<'_>,
+    old: &RecoveryBackend<'_>,
     planned: &Planned,
     file: &str,
     target: &Target<'_>,
@@ -142,19 +142,19 @@ pub(super) async fn run(
         }
         Err(why) => return (None, unusable(&why.to_string()).into()),
     };
-    let mut old_machines = old.before.servers.clone();
+    let mut old_machines = old.prior_cluster.servers.clone();
     let moved = servers_with_new_ssh_route(&old_machines, &target.cluster.servers);
     old_machines.retain(|name, _| moved.contains(name));
-    let mut both = old.before.clone();
+    let mut both = old.prior_cluster.clone();
     both.servers.extend(target.cluster.servers.clone());
-    let backend = RollingBack {
-        recovering: Recovering {
-            before: &both,
-            not_bumped: std::sync::OnceLock::new(),
+    let backend = RollbackBackend {
+        recovery: RecoveryBackend {
+            prior_cluster: &both,
+            revision_was_not_bumped: std::sync::OnceLock::new(),
             ..*old
         },
         old_machines,
-        planned: target.topology,
+        planned_topology: target.topology,
         snapshot: &snapshot,
     };
     let rollback = RollbackRequest {
@@ -170,6 +170,6 @@ pub(super) async fn run(
         revision_in_state: target.known_revision,
     };
     let outcome = roll_back(&backend, &rollback).await;
-    let diagnostics = recovering::diagnostics(&backend.recovering, planned, outcome.as_ref().err());
+    let diagnostics = recovering::diagnostics(&backend.recovery, planned, outcome.as_ref().err());
     (outcome.ok(), diagnostics)
 }

@@ -1,7 +1,7 @@
 //! How far the servers have come in replacing their authorities.
 
 use super::cas::{ISSUED, ISSUING, TRUSTED, TRUSTING};
-use crate::backend::etcd::cluster::certificates::{self, Certificates};
+use crate::backend::etcd::cluster::certificates::{self, ObservedCertificates};
 use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::config::schema::cluster::CLUSTER;
 use crate::fleet::servers::connections::Connections;
@@ -16,11 +16,11 @@ pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, s
     else {
         return;
     };
-    let seen = certificates::observe(connections, cluster).await;
-    let all = |done: &dyn Fn(&Certificates) -> bool| seen.values().all(|one| one.as_ref().is_ok_and(done));
+    let seen = certificates::observe_certificates(connections, cluster).await;
+    let all = |done: &dyn Fn(&ObservedCertificates) -> bool| seen.values().all(|one| one.as_ref().is_ok_and(done));
     let next = match step.as_str() {
-        TRUSTING if all(&|one| one.trusts(&authorities)) => TRUSTED,
-        ISSUING if all(&|one| one.is_issued(&authorities)) => ISSUED,
+        TRUSTING if all(&|one| one.runs_with_cas(&authorities)) => TRUSTED,
+        ISSUING if all(&|one| one.are_all_signed_by(&authorities)) => ISSUED,
         _ => return,
     };
     state.set(CLUSTER.rotation(), next);

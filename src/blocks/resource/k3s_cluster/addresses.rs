@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::decoded;
 use super::refusals::K3sClusterRefusal;
-use crate::backend::k3s::cluster::Decoded;
+use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::addresses::{MemberPresence, retained_member_addresses};
 use crate::core::topology::AddressTranslation;
@@ -14,7 +14,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-fn members(decoded: &Decoded) -> BTreeMap<String, Ipv4Addr> {
+fn members(decoded: &DecodedK3sCluster) -> BTreeMap<String, Ipv4Addr> {
     let members = decoded
         .translation
         .iter()
@@ -29,12 +29,12 @@ fn value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
     Value::Map(entries.collect())
 }
 
-pub(super) fn attribute_value(decoded: &Decoded) -> Value {
+pub(super) fn attribute_value(decoded: &DecodedK3sCluster) -> Value {
     value(&members(decoded))
 }
 
 /// The servers that may be new machines. The provider can't see the data of another program than k3s.
-fn moved(before: &Decoded, now: &Decoded) -> BTreeSet<String> {
+fn moved(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String> {
     let servers = now.topology.servers().iter().filter(|(name, server)| {
         let previous = before.topology.servers().get(*name);
         previous.is_some_and(|previous| previous.private_address != server.private_address)
@@ -44,7 +44,7 @@ fn moved(before: &Decoded, now: &Decoded) -> BTreeSet<String> {
 }
 
 /// Leaves unknown what only the machines can tell, and refuses what is certain to clash.
-pub(super) fn plan(before: &Decoded, now: &Decoded, planned: &mut Value) -> Option<Diagnostic> {
+pub(super) fn plan(before: &DecodedK3sCluster, now: &DecodedK3sCluster, planned: &mut Value) -> Option<Diagnostic> {
     let moved = moved(before, now);
     if !moved.is_empty() {
         let (stored, mut addresses) = (members(before), attribute_value(now));
@@ -63,15 +63,15 @@ pub(super) fn plan(before: &Decoded, now: &Decoded, planned: &mut Value) -> Opti
 /// The cluster with its final addresses, and the servers whose previous members have other ones. `kept` has the addresses of the state.
 pub(super) async fn settle(
     connections: &Connections,
-    (before, kept): (&Decoded, Decoded),
+    (before, kept): (&DecodedK3sCluster, DecodedK3sCluster),
     planned: &Value,
     within: Duration,
-) -> Result<(Decoded, BTreeSet<String>), Diagnostics> {
+) -> Result<(DecodedK3sCluster, BTreeSet<String>), Diagnostics> {
     let moved = moved(before, &kept);
     if moved.is_empty() {
         return Ok((kept, moved));
     }
-    let (stored, reached) = (members(before), kept.occupancy(connections, within).await);
+    let (stored, reached) = (members(before), kept.observe_member_presence(connections, within).await);
     let staying = retained_member_addresses(&stored, &moved, &reached);
     let mut diagnostics = Diagnostics::new();
     let now = decoded(planned, &value(&staying), &mut diagnostics).ok_or(diagnostics)?;
@@ -87,7 +87,7 @@ pub(super) async fn settle(
 }
 
 /// Refuses a change that puts a server at the member address of its neighbour. The addresses of `open` may still change.
-fn refuse_shadowed(before: &Decoded, now: &Decoded, open: &BTreeSet<String>) -> Option<Diagnostic> {
+fn refuse_shadowed(before: &DecodedK3sCluster, now: &DecodedK3sCluster, open: &BTreeSet<String>) -> Option<Diagnostic> {
     let known = before.translation.as_ref()?.servers_shadowing_a_neighbor();
     let mut all = now.translation.as_ref()?.servers_shadowing_a_neighbor().into_iter();
     let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::refusals::K3sClusterRefusal;
 use super::server_removal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::cleanup::InUse;
+use crate::backend::k3s::cluster::cleanup::TranslationUser;
 use crate::backend::k3s::cluster::reconcile::FailedCheck;
 use crate::backend::k3s::unit;
-use crate::blocks::ownership::{previous, rerouting};
+use crate::blocks::ownership::{address_change, earlier_cluster};
 use crate::config::distribution::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -37,7 +37,7 @@ pub(super) fn refusal(
         | ReconcileClusterError::NotListeningOnNewAddress(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
             let servers = (&before.servers, &cluster.servers);
-            rerouting::refusal((Distribution::K3s, &cluster.name), obstacle, servers)
+            address_change::address_change_refusal((Distribution::K3s, &cluster.name), obstacle, servers)
                 .into_iter()
                 .collect()
         }
@@ -47,8 +47,10 @@ pub(super) fn refusal(
         }
         ReconcileClusterError::OldMembersNotRemoved(why) => not_retired(renewed, why).into(),
         ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match checks {
-            Some(FailedCheck::InUse(service)) => in_use(service).into(),
-            Some(FailedCheck::Blocked(servers)) => Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into(),
+            Some(FailedCheck::TranslationInUse(service)) => in_use(service).into(),
+            Some(FailedCheck::MemberAddressesBlocked(servers)) => {
+                Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into()
+            }
             Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
@@ -59,9 +61,10 @@ pub(super) fn refusal(
 /// The errors and warnings about single servers, after a change.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
-    let mut all: Diagnostics = previous::set_aside(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
-        .into_iter()
-        .collect();
+    let mut all: Diagnostics =
+        earlier_cluster::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
+            .into_iter()
+            .collect();
     for (name, failure) in &done.unreachable_servers {
         let why = &failure.message;
         all.push(Warning::ServerNotWritten { name, why }.into());
@@ -88,7 +91,11 @@ fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<B
     let all = all.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
         if std::mem::take(&mut is_there) {
-            detail.push_str(&previous::how_to_keep(Distribution::K3s, name, &cluster.servers));
+            detail.push_str(&earlier_cluster::keep_existing_cluster_advice(
+                Distribution::K3s,
+                name,
+                &cluster.servers,
+            ));
         }
         let code: &'static str = match refusal {
             BootstrapRefusal::K3s(refusal) => refusal.into(),
@@ -119,9 +126,18 @@ fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagn
     Diagnostic::error("The members of previous machines can't be removed", detail).at(K3S_CLUSTER.servers())
 }
 
-pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
+pub(super) fn in_use(
+    TranslationUser {
+        service,
+        running_on_servers,
+    }: TranslationUser,
+) -> Diagnostic {
     let service = &service;
-    K3sClusterRefusal::ServiceRunning { service, running }.into()
+    K3sClusterRefusal::ServiceRunning {
+        service,
+        running: running_on_servers,
+    }
+    .into()
 }
 
 fn links_down(down: &[FailedLink]) -> Option<Diagnostic> {

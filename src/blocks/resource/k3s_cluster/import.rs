@@ -1,8 +1,8 @@
 //! Import of a k3s cluster that this provider made and that no state knows of any more.
 
 use super::{K3sClusterResource, decoded, fill};
-use crate::blocks::import::given;
-use crate::blocks::import::k3s::find;
+use crate::blocks::import::import_id;
+use crate::blocks::import::k3s::read_cluster;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -29,8 +29,8 @@ impl K3sClusterResource {
     }
 
     async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
-        let given = given::cluster(request, "etcd_k3s_cluster")?;
-        let mut state = find(&self.connections, &given).await?.cluster;
+        let given = import_id::parse_cluster_import(request, "etcd_k3s_cluster")?;
+        let mut state = read_cluster(&self.connections, &given).await?.cluster_attributes;
         let mut diagnostics = Diagnostics::new();
         let addresses = state.get(K3S_CLUSTER.addresses()).clone();
         let Some(decoded) = decoded(&state, &addresses, &mut diagnostics) else {

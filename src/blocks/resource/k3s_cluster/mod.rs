@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, in_use};
+use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, find_translation_user};
 use crate::backend::k3s::cluster::reconcile::K3sClusterBackend;
-use crate::backend::k3s::cluster::{Decoded, READ};
-use crate::backend::k3s::peers::peers;
-use crate::blocks::ownership::bootstrapped::{as_known, by_state};
-use crate::blocks::ownership::{older_state, rebootstrap, replacing, size};
+use crate::backend::k3s::cluster::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
+use crate::backend::k3s::peers::query_versions_and_tokens;
+use crate::blocks::ownership::bootstrapped::{bootstrapped_per_state, with_known_bootstrap_phase};
+use crate::blocks::ownership::{machine_replacement, outdated_state, rebootstrap, shrinking};
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
 use crate::config::model::cluster::skipped_write_warning_key;
 use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
@@ -68,7 +68,7 @@ impl K3sClusterResource {
         Self { connections }
     }
 
-    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn carry_out(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
         let ApplyRequest {
             prior,
             mut planned,
@@ -98,10 +98,12 @@ impl K3sClusterResource {
         };
         let before = server_removal::before(&prior);
         let settled = match &before {
-            Some(before) => addresses::settle(&self.connections, (&before.decoded, decoded), &planned, within).await,
+            Some(before) => {
+                addresses::settle(&self.connections, (&before.decoded, decoded), &planned, connect_timeout).await
+            }
             None => Ok((decoded, BTreeSet::new())),
         };
-        let (decoded, renewed) = match settled {
+        let (decoded, readdressed_servers) = match settled {
             Ok(settled) => settled,
             Err(diagnostics) => return refused(diagnostics),
         };
@@ -115,36 +117,40 @@ impl K3sClusterResource {
         }
         let previous = before.as_ref().map(|before| &before.decoded);
         let backend = K3sClusterBackend {
-            previous: K3sClusterCleanup {
+            prior_cleanup: K3sClusterCleanup {
                 connections: &self.connections,
-                known_bootstrapped: by_state(&prior),
+                known_bootstrapped: bootstrapped_per_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
-                within,
+                connect_timeout,
             },
-            before: before.as_ref(),
+            prior: before.as_ref(),
             decoded: &decoded,
-            moved: servers_needing_preflight(&prior, &planned).filter(|_| !prior.is_null()),
-            renewed,
-            refused: OnceLock::new(),
+            moved_servers: servers_needing_preflight(&prior, &planned).filter(|_| !prior.is_null()),
+            readdressed_servers,
+            failed_final_check: OnceLock::new(),
             last_observations: Mutex::default(),
         };
-        let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS));
+        let change = backend.cluster_change(prior.known(K3S_CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS));
         let session = self.connections.session(decoded.cluster.id());
-        let done = reconcile_cluster(&backend, &session, &change, within).await;
+        let done = reconcile_cluster(&backend, &session, &change, connect_timeout).await;
         if let Some(obstacle) = &done.error {
             let errors = diagnostics::refusal(
-                (backend.previous.cluster, &decoded.cluster),
-                (obstacle, &backend.renewed),
-                backend.refused.into_inner(),
+                (backend.prior_cleanup.cluster, &decoded.cluster),
+                (obstacle, &backend.readdressed_servers),
+                backend.failed_final_check.into_inner(),
             );
-            return refused(size::add_to_errors(errors, &session, decoded.cluster.servers.len()));
+            return refused(shrinking::add_voter_count_to_errors(
+                errors,
+                &session,
+                decoded.cluster.servers.len(),
+            ));
         }
         backend
-            .end_links(&crate::core::reconcile::cleanup::servers_still_in_cluster(
+            .close_removed_servers_links(&crate::core::reconcile::cleanup::servers_still_in_cluster(
                 &done.cleanup_outcomes,
             ))
             .await;
-        let without_rules = backend.without_rules();
+        let without_rules = backend.servers_without_pod_rules();
         planned.set(
             K3S_CLUSTER.rules(),
             rules::applied(&planned_rules, &decoded, &without_rules),
@@ -174,7 +180,9 @@ impl K3sClusterResource {
                     one == name && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
                 })
             };
-            previous.unlink(&self.connections, within, is_cleared).await;
+            previous
+                .remove_links(&self.connections, connect_timeout, is_cleared)
+                .await;
         }
         let (failed, remaining) = (
             done.failed_writes.into_keys().collect(),
@@ -203,7 +211,7 @@ fn to_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
     from_value(&block.unknown_as_null())
 }
 
-fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
+fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sCluster> {
     let topology = k3s::topology(block, &Path::root(), diagnostics)?;
     let translation = match k3s::has_embedded_etcd(block)? {
         true => Some(k3s::address_translation(
@@ -216,9 +224,9 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
         false => None,
     };
     match to_model(block) {
-        Ok(cluster) => Some(Decoded {
-            etcd: cluster.as_etcd_cluster(),
-            for_pods: (translation.is_none() && cluster.spans_networks(&topology))
+        Ok(cluster) => Some(DecodedK3sCluster {
+            as_etcd_cluster: cluster.as_etcd_cluster(),
+            pod_translation: (translation.is_none() && cluster.spans_networks(&topology))
                 .then(|| AddressTranslation::without_members(&topology, &k3s::join_ports(block))),
             cluster,
             topology,
@@ -232,7 +240,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 }
 
 /// Sets the attributes that are computed from the servers.
-fn fill(block: &mut Value, decoded: &Decoded) {
+fn fill(block: &mut Value, decoded: &DecodedK3sCluster) {
     block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
     block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
     block.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
@@ -343,7 +351,7 @@ impl Resource for K3sClusterResource {
         }
         let founding = prior.known(K3S_CLUSTER.founding());
         let now = self.is_bootstrapped_for_plan(&prior, &planned).await;
-        let known = as_known(&prior, now);
+        let known = with_known_bootstrap_phase(&prior, now);
         // If in doubt, treat the cluster as founded.
         let founded = now != Some(false);
         planned.set(
@@ -370,7 +378,7 @@ impl Resource for K3sClusterResource {
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
         if let (true, Some(token), Ok(cluster)) =
             (founded && before.is_some() && before != after, after, to_model(&prior))
-            && !tokens::is_stored_on_any_server(token, &peers(&self.connections, &cluster).await)
+            && !tokens::is_stored_on_any_server(token, &query_versions_and_tokens(&self.connections, &cluster).await)
         {
             diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
@@ -379,9 +387,9 @@ impl Resource for K3sClusterResource {
             unreachable::servers_in_block(&planned),
         );
         diagnostics.append(unreachable::access_denied_errors(&self.connections, &before, &after));
-        diagnostics.append(rebootstrap::comes_or_stays(
+        diagnostics.append(rebootstrap::plan_create_or_keep(
             &self.connections,
-            rebootstrap::K3S,
+            rebootstrap::K3S_RESOURCE_TYPES,
             &known,
             &planned,
         ));
@@ -390,10 +398,10 @@ impl Resource for K3sClusterResource {
             let session = self.connections.session(id);
             session.plans.record_cluster_stays();
             if founded && k3s::has_embedded_etcd(&prior) == Some(true) {
-                older_state::note_servers(&session, &prior, &planned);
+                outdated_state::record_cluster_servers(&session, &prior, &planned);
                 let down = Box::pin(members::down(&self.connections, &prior));
-                diagnostics.append(replacing::judge_plan(&session, &prior, &planned, down).await);
-                diagnostics.extend(size::check_plan(&prior, &planned));
+                diagnostics.append(machine_replacement::check_quorum_risk(&session, &prior, &planned, down).await);
+                diagnostics.extend(shrinking::warn_if_cluster_shrinks_first(&prior, &planned));
             }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
@@ -413,7 +421,10 @@ impl Resource for K3sClusterResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
-        (private, rebootstrap::goes(&self.connections, rebootstrap::K3S, prior))
+        (
+            private,
+            rebootstrap::plan_delete(&self.connections, rebootstrap::K3S_RESOURCE_TYPES, prior),
+        )
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -428,7 +439,7 @@ impl Resource for K3sClusterResource {
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
-        rebootstrap::done(rebootstrap::K3S, &request.planned);
+        rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.planned);
         self.carry_out(request, within).await
     }
 
@@ -438,23 +449,24 @@ impl Resource for K3sClusterResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
+        let connect_timeout =
+            timeouts::get_or_default(&request.prior, K3S_CLUSTER.timeouts().delete(), OBSERVE_CONNECT_TIMEOUT);
         let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
         if let Some(refusal) =
             unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
         {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
-        rebootstrap::done(rebootstrap::K3S, &request.prior);
+        rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.prior);
         let diagnostics = match to_model(&request.prior) {
-            Ok(cluster) => match in_use(&self.connections, &cluster, within).await {
+            Ok(cluster) => match find_translation_user(&self.connections, &cluster, connect_timeout).await {
                 Some(service) => diagnostics::in_use(service).into(),
                 None => {
                     let backend = K3sClusterCleanup {
                         connections: &self.connections,
-                        known_bootstrapped: by_state(&request.prior),
+                        known_bootstrapped: bootstrapped_per_state(&request.prior),
                         cluster: &cluster,
-                        within,
+                        connect_timeout,
                     };
                     let left = clean_up_all_servers(&backend, &cluster.servers.keys().cloned().collect()).await;
                     server_removal::explain(&cluster, &left)
@@ -463,7 +475,10 @@ impl Resource for K3sClusterResource {
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
         if let Some(before) = server_removal::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
-            before.decoded.unlink(&self.connections, within, |_| true).await;
+            before
+                .decoded
+                .remove_links(&self.connections, connect_timeout, |_| true)
+                .await;
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{K3sClusterResource, READ, decoded, rules};
+use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decoded, rules};
 use crate::backend::k3s::observe;
-use crate::blocks::ownership::bootstrapped::note_refresh;
-use crate::blocks::ownership::replacing::{self, Holds};
+use crate::blocks::ownership::bootstrapped::record_refreshed_phase;
+use crate::blocks::ownership::machine_replacement::{self, RefreshedContents};
 use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -30,9 +30,9 @@ impl K3sClusterResource {
         let observed = run_on_each_server(
             &self.connections,
             &cluster.servers,
-            READ,
+            OBSERVE_CONNECT_TIMEOUT,
             false,
-            |name, host| async move { decoded.observe(&host, name).await },
+            |name, host| async move { decoded.observe_server_and_links(&host, name).await },
         )
         .await;
         let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
@@ -40,15 +40,18 @@ impl K3sClusterResource {
         for (name, outcome) in &observed {
             match outcome {
                 Ok(seen) if decoded.translation.is_some() => {
-                    if let Some(address) = decoded.extra_address(name).filter(|_| seen.address_blocked) {
+                    if let Some(address) = decoded
+                        .loopback_member_address(name)
+                        .filter(|_| seen.member_address_is_blocked)
+                    {
                         diagnostics.push(Warning::AddressBlocked { name, address }.into());
                     }
-                    let mut drift = links::drift_warnings(name, &seen.stopped, seen.keys_due);
-                    let (service, server) = (decoded.reconnect(), name.as_str());
+                    let mut drift = links::drift_warnings(name, &seen.stopped_link_units, seen.link_keys_need_rotation);
+                    let (service, server) = (decoded.reconnect_service(), name.as_str());
                     let unit = reconnect::unit_name(&service.name);
-                    if service.drift(&seen.reconnect).is_some() {
+                    if service.drift(&seen.reconnect_service).is_some() {
                         drift.push(Warning::ReconnectDrift { name, unit }.into());
-                    } else if let Some(failure) = service.failure(&seen.reconnect) {
+                    } else if let Some(failure) = service.failure(&seen.reconnect_service) {
                         let distribution = Distribution::K3s;
                         diagnostics.push(
                             MemberWarning::SilentConnectionsNotClosed {
@@ -61,11 +64,15 @@ impl K3sClusterResource {
                         );
                     }
                     // Without rules in the state, the plan has an update.
-                    let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
+                    let active = seen
+                        .active_nft_rules
+                        .as_deref()
+                        .filter(|_| drift.is_empty())
+                        .unwrap_or_default();
                     diagnostics.extend(drift);
                     rules.insert(name.clone(), rules::digest(active).into());
                 }
-                Ok(seen) => match (&decoded.for_pods, &seen.no_nftables, &seen.rules) {
+                Ok(seen) => match (&decoded.pod_translation, &seen.nftables_problem, &seen.active_nft_rules) {
                     (Some(_), Some(why), _) => {
                         diagnostics.push(Warning::NoRulesForPods { name, why }.into());
                         rules.insert(name.clone(), rules::UNAVAILABLE.into());
@@ -104,17 +111,26 @@ impl K3sClusterResource {
         // With a `datastore` no server has data.
         refreshed.all_data_is_lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());
-        diagnostics.append(note_refresh(&session, Distribution::K3s, &mut state, refreshed));
+        diagnostics.append(record_refreshed_phase(
+            &session,
+            Distribution::K3s,
+            &mut state,
+            refreshed,
+        ));
         let machines = observed.iter().map(|(name, seen)| {
-            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
-                holding if holding.data == DatastoreState::EtcdData => Holds::Data,
-                holding if holding.cluster_id.is_some() => Holds::Files,
-                _ => Holds::Nothing,
-            });
+            let holds = seen
+                .as_ref()
+                .map_or(RefreshedContents::Unreachable, |seen| match &seen.contents {
+                    holding if holding.data == DatastoreState::EtcdData => RefreshedContents::MemberData,
+                    holding if holding.cluster_id.is_some() => RefreshedContents::FilesWithoutData,
+                    _ => RefreshedContents::NoClusterFiles,
+                });
             (name.as_str(), holds)
         });
         if decoded.translation.is_some() {
-            diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
+            diagnostics.append(machine_replacement::record_unavailable_servers(
+                &session, &state, unwritten, machines,
+            ));
         }
         (state, diagnostics)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use crate::blocks::ownership::rebootstrap::TAINTED;
+use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::host::manual_commands;
@@ -82,7 +82,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                     "This run tried to remove server {name} from the cluster. k3s is running on server {name} and would no longer reach the other servers, so \
                      the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
                      This is needed with `create_before_destroy`, where Terraform deletes k3s last.\n\nIf it is in no Terraform state, keep the server in \
-                     `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
+                     `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{UNTAINT_ADVICE}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
@@ -91,7 +91,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "k3s on server {name} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
                      apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s/server away on that \
-                     server.{TAINTED}"
+                     server.{UNTAINT_ADVICE}"
                 );
                 let summary = format!("Server {name} still holds data of the cluster");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))

@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use serde_json::Value as Json;
 use sha2::{Digest, Sha256};
 
-use crate::backend::k3s::cluster::Decoded;
+use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::value::Value;
 
@@ -23,8 +23,8 @@ pub(super) fn digest(rules: &str) -> String {
 }
 
 /// The digest of the rules that each server is to have.
-pub(super) fn desired_digests(decoded: &Decoded) -> BTreeMap<String, Value> {
-    let all = decoded.rules().into_iter().flat_map(|all| {
+pub(super) fn desired_digests(decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
+    let all = decoded.translation_for_rules().into_iter().flat_map(|all| {
         let names = decoded.topology.servers().keys();
         names.map(move |name| (name.to_string(), digest(&all.nft_ruleset(name)).into()))
     });
@@ -32,9 +32,9 @@ pub(super) fn desired_digests(decoded: &Decoded) -> BTreeMap<String, Value> {
 }
 
 /// The same for a plan. With a `datastore`, only the server tells whether it takes new rules.
-pub(super) fn planned(prior: &Value, decoded: &Decoded) -> BTreeMap<String, Value> {
+pub(super) fn planned(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
     let mut all = desired_digests(decoded);
-    for (name, wanted) in all.iter_mut().filter(|_| decoded.for_pods.is_some()) {
+    for (name, wanted) in all.iter_mut().filter(|_| decoded.pod_translation.is_some()) {
         let before = prior.get(K3S_CLUSTER.rules()).entry(name);
         if before != wanted {
             *wanted = before
@@ -49,7 +49,7 @@ pub(super) fn planned(prior: &Value, decoded: &Decoded) -> BTreeMap<String, Valu
 /// The same after an apply. The values that the plan knew stay.
 pub(super) fn applied(
     planned: &Value,
-    decoded: &Decoded,
+    decoded: &DecodedK3sCluster,
     without: &BTreeMap<String, String>,
 ) -> BTreeMap<String, Value> {
     let mut all = desired_digests(decoded);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::decoded;
 use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::cleanup::{Before, places};
+use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, locate_servers};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
@@ -28,11 +28,11 @@ use crate::plugin::value::Value;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the state. `None` if there is none.
-pub(super) fn before(prior: &Value) -> Option<Before> {
+pub(super) fn before(prior: &Value) -> Option<PriorK3sCluster> {
     if prior.is_null() {
         return None;
     }
-    Some(Before {
+    Some(PriorK3sCluster {
         decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
         is_bootstrapped: is_bootstrapped_in_state(prior),
     })
@@ -52,7 +52,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
         observe(&host, cluster).await
     })
     .await;
-    let there = places(&before.decoded, Some(&before), &observed);
+    let there = locate_servers(&before.decoded, Some(&before), &observed);
     let wrong = shifted.into_iter().filter(|(_, other)| {
         let machine = there.get(other).and_then(|server| server.machine.as_ref());
         machine.is_some_and(|machine| machine.member_name.as_ref() == Some(other))

@@ -1,6 +1,6 @@
 //! The attributes of a k3s server that agents join with.
 
-use crate::backend::k3s::server::install::Installed;
+use crate::backend::k3s::server::install::K3sInstallation;
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::k3s::tokens::TokenFingerprint;
 use crate::plugin::diagnostics::Diagnostic;
@@ -8,7 +8,7 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
 /// The agent token in k3s' long form, which lets an agent verify the servers' CA. The server token has the checksum of that CA.
-pub(super) fn join_token(seen: &Installed) -> Option<String> {
+pub(super) fn join_token(seen: &K3sInstallation) -> Option<String> {
     let secret = seen.agent_token.as_ref()?.expose();
     let token = match seen
         .join_token

@@ -13,19 +13,23 @@ use crate::plugin::diagnostics::Diagnostic;
 
 pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
     let at = match error {
-        K3sApplyError::Binary { .. } | K3sApplyError::Version { .. } | K3sApplyError::Skew { .. } => {
-            K3S_SERVER.install().to_path()
-        }
-        K3sApplyError::Differs { differences, .. } => {
+        K3sApplyError::BinaryInstallFailed { .. }
+        | K3sApplyError::VersionChangeRefused { .. }
+        | K3sApplyError::VersionSkew { .. } => K3S_SERVER.install().to_path(),
+        K3sApplyError::SharedOptionsDiffer { differences, .. } => {
             place(server.config.as_ref(), differences.first().map_or("", |one| one.option))
         }
         _ => K3S_SERVER.server().to_path(),
     };
     let name = &server.server;
     let summary = match error {
-        K3sApplyError::Unplugged(servers) => format!("The private network is down on server {}", servers.join(", ")),
-        K3sApplyError::Pairs(_) => "The etcd members of k3s are not all connected".to_owned(),
-        K3sApplyError::Lacks { .. } | K3sApplyError::Turn { .. } => format!("k3s on server {name} was not changed"),
+        K3sApplyError::PrivateNetworkDown(servers) => {
+            format!("The private network is down on server {}", servers.join(", "))
+        }
+        K3sApplyError::PeersNotConnected(_) => "The etcd members of k3s are not all connected".to_owned(),
+        K3sApplyError::RequirementMissing { .. } | K3sApplyError::TurnNotAcquired { .. } => {
+            format!("k3s on server {name} was not changed")
+        }
         _ => format!("k3s on server {name} is not up"),
     };
     Diagnostic::error(summary, error.to_string())

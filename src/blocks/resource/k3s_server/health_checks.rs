@@ -4,11 +4,11 @@ use time::OffsetDateTime;
 
 use super::warnings::Warning;
 use super::{Decoded, ETCD_QUERY_TIMEOUT, K3sServerResource};
-use crate::backend::k3s::etcd_client::{borrowed, certificate};
+use crate::backend::k3s::etcd_client::{borrow_certificate, read_client_certificate};
 use crate::backend::k3s::server::damage::cluster_health_checks;
 use crate::backend::k3s::server::flannel;
-use crate::backend::k3s::server::install::Installed;
-use crate::backend::k3s::server::model::{K3sServerModel, shared};
+use crate::backend::k3s::server::install::K3sInstallation;
+use crate::backend::k3s::server::model::{K3sServerModel, parse_shared_options};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{DataDamage, detect_copied_data};
@@ -27,11 +27,11 @@ impl K3sServerResource {
         state: &mut Value,
         decoded: &Decoded,
         host: &Host,
-        seen: &Installed,
+        seen: &K3sInstallation,
     ) -> Diagnostics {
         let mut diagnostics: Diagnostics = writable_binary_warning(decoded, seen).into_iter().collect();
-        let encrypts = seen.configuration.as_deref().map(shared);
-        if seen.encryption_without_key
+        let encrypts = seen.configuration.as_deref().map(parse_shared_options);
+        if seen.encryption_config_lacks_key
             && encrypts.is_some_and(|options| options.has_value("secrets-encryption", "true"))
             && self
                 .connections
@@ -45,9 +45,9 @@ impl K3sServerResource {
         let Some(all) = &decoded.translation else {
             return diagnostics;
         };
-        let tls = match seen.runs() {
-            true => certificate(host).await,
-            false => borrowed(&self.connections, &decoded.server.cluster, &decoded.server.server).await,
+        let tls = match seen.is_running() {
+            true => read_client_certificate(host).await,
+            false => borrow_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await,
         };
         let Some(tls) = tls else {
             return diagnostics;
@@ -64,22 +64,22 @@ impl K3sServerResource {
             seen.runs_without_wal
                 .then(|| MemberWarning::MemberWalDeleted { server }.into()),
         );
-        if seen.ends_again {
+        if seen.is_crash_looping {
             diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
         }
-        if seen.runs() && !seen.ended.is_empty() {
+        if seen.is_running() && !seen.expired_certificates.is_empty() {
             // Whether there is a quorum no client can tell.
             if ServiceState::Running.is_recorded_in(state) {
                 ServiceState::CertificatesExpired.write_to(state);
             }
-            diagnostics.extend(of_cluster.expired_certificates_warning(server, &seen.ended));
+            diagnostics.extend(of_cluster.expired_certificates_warning(server, &seen.expired_certificates));
             return diagnostics;
         }
         let answered = async {
             let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
             InitialResponses::query(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
         };
-        let answered = match seen.runs() {
+        let answered = match seen.is_running() {
             true => answered.await,
             false => None,
         };
@@ -101,9 +101,10 @@ impl K3sServerResource {
                 diagnostics.extend(of_cluster.stalled_writes_warning(write_probe, &status, &members).await);
             }
             None => {
-                if !seen.runs() && seen.data_id.is_some() {
+                if !seen.is_running() && seen.member_id_in_data.is_some() {
                     let survey = of_cluster.survey_after_election(server, None).await;
-                    damage = survey.and_then(|survey| survey.detect_own_data_damage((server, false), seen.data_id));
+                    damage = survey
+                        .and_then(|survey| survey.detect_own_data_damage((server, false), seen.member_id_in_data));
                 }
                 diagnostics.extend(of_cluster.check_quorum().await);
             }
@@ -120,15 +121,15 @@ impl K3sServerResource {
 }
 
 /// Whether k3s has to restart for `flannel-iface`, and the warning about that option.
-pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &Installed) -> (bool, Option<Diagnostic>) {
+pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &K3sInstallation) -> (bool, Option<Diagnostic>) {
     let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
     let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
     let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
-    if seen.runs() && wanted != interfaces.written_flannel_iface.as_deref() {
+    if seen.is_running() && wanted != interfaces.written_flannel_iface.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         return (true, Some(Warning::Restarts { server, options }.into()));
     }
-    let unset = flannel::needed(&decoded.server, configuration, interfaces).filter(|_| wanted.is_none());
+    let unset = flannel::needed_interface(&decoded.server, configuration, interfaces).filter(|_| wanted.is_none());
     (
         false,
         unset.map(|interface| Warning::FlannelOnPublicInterface { server, interface }.into()),
@@ -136,23 +137,25 @@ pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &Installed) -> (b
 }
 
 /// A warning if certificates expire soon. Those of etcd that have expired have their own.
-pub(super) fn certificate_expiry_warning(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
-    let expiring = seen.expiring.filter(|_| seen.runs() && seen.ended.is_empty())?;
+pub(super) fn certificate_expiry_warning(decoded: &Decoded, seen: &K3sInstallation) -> Option<Diagnostic> {
+    let expiring = seen
+        .expiring_certificates
+        .filter(|_| seen.is_running() && seen.expired_certificates.is_empty())?;
     let (server, date) = (
         &decoded.server.server,
         OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
             .ok()?
             .date(),
     );
-    Some(match expiring.restart_did_not_renew && !seen.pending {
+    Some(match expiring.restart_did_not_renew && !seen.restart_pending {
         true => Warning::CertificatesNotRenewed { server, date }.into(),
         false => Warning::CertificatesExpire { server, date }.into(),
     })
 }
 
 /// A warning if another user can have root run something else than k3s.
-fn writable_binary_warning(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
-    let loose = seen.loose.as_ref()?;
+fn writable_binary_warning(decoded: &Decoded, seen: &K3sInstallation) -> Option<Diagnostic> {
+    let loose = seen.non_root_writable_path.as_ref()?;
     let server = &decoded.server.server;
     Some(Warning::ProgramWritable { server, loose }.into())
 }

@@ -2,8 +2,8 @@
 
 use super::{K3sServerResource, decoded, refine};
 use crate::backend::k3s::server::model;
-use crate::blocks::import::k3s::find;
-use crate::blocks::import::{given, hindered, response};
+use crate::blocks::import::k3s::read_cluster;
+use crate::blocks::import::{import_error_with_code, import_id, member_import_response};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::object_id::TerraformObjectId;
@@ -14,25 +14,25 @@ use crate::plugin::value::Value;
 
 impl K3sServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        response(self.read_state_from_server(request).await)
+        member_import_response(self.read_state_from_server(request).await)
     }
 
     async fn read_state_from_server(
         &self,
         request: &ImportRequest,
     ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
-        let given = given::member(request, "etcd_k3s_server")?;
-        let mut found = find(&self.connections, &given).await?;
+        let given = import_id::parse_member_import(request, "etcd_k3s_server")?;
+        let mut found = read_cluster(&self.connections, &given).await?;
         let server = found.servers.remove(&given.server).unwrap_or_default();
-        let (Some(options), Some(binary)) = (server.options, server.binary) else {
+        let (Some(options), Some(binary)) = (server.options_yaml, server.binary_path) else {
             let what = format!("k3s on server {}", given.server);
-            return Err(hindered(
+            return Err(import_error_with_code(
                 RefusalCode::ImportMemberUnusable,
                 &what,
                 "The configuration or the binary of k3s is missing on the server. Run `terraform apply` without an import to install them.",
             ));
         };
-        let mut cluster = found.cluster;
+        let mut cluster = found.cluster_attributes;
         cluster.set(K3S_CLUSTER.token(), Value::Null);
         cluster.set(K3S_CLUSTER.agent_token(), Value::Null);
         let mut state = object!(K3S_SERVER {
@@ -45,7 +45,7 @@ impl K3sServerResource {
         let Some(plain) = decoded(&state, &mut diagnostics) else {
             return Err(diagnostics);
         };
-        let further = model::further_options(&options, &plain.configuration);
+        let further = model::infer_user_config(&options, &plain.configuration);
         if !further.is_empty() {
             let further = further.into_iter().map(|(option, value)| (option, value.into()));
             state.set(K3S_SERVER.config(), Value::Map(further.collect()));
@@ -56,11 +56,11 @@ impl K3sServerResource {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
-        state.set(K3S_SERVER.id(), format!("{}/{}", given.cluster, given.server));
+        state.set(K3S_SERVER.id(), format!("{}/{}", given.cluster_name, given.server));
         state.set(
             K3S_SERVER.join_token(),
             server.join_token.map(|token| token.expose().to_owned()),
         );
-        Ok((state, server.object))
+        Ok((state, server.owning_object))
     }
 }

@@ -19,14 +19,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::backend::k3s::peers::peers;
+use crate::backend::k3s::peers::query_versions_and_tokens;
 use crate::backend::k3s::server::apply_context::K3sServerApply;
-use crate::backend::k3s::server::leave::Leave;
 use crate::backend::k3s::server::model::K3sServerModel;
+use crate::backend::k3s::server::removal::K3sServerRemoval;
 use crate::backend::k3s::server::{install, model, server_resource_key};
-use crate::blocks::import::given;
-use crate::blocks::ownership::change::Request;
-use crate::blocks::ownership::{ordering, size};
+use crate::blocks::import::import_id;
+use crate::blocks::ownership::change::MemberApplyRequest;
+use crate::blocks::ownership::{ordering, shrinking};
 use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
@@ -88,7 +88,7 @@ impl K3sServerResource {
     }
 
     async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
-        let request = match Request::new(&self.connections, request) {
+        let request = match MemberApplyRequest::new(&self.connections, request) {
             Ok(request) => request,
             Err(refused) => return *refused,
         };
@@ -99,7 +99,7 @@ impl K3sServerResource {
                 "The plan of the k3s server can't be read",
                 "A value of the k3s server is still unknown during the apply.",
             ));
-            return request.failed(diagnostics);
+            return request.failure_response(diagnostics);
         };
         if let Some(install) = &mut decoded.server.install {
             download_password::insert_into_url(&mut install.url, config.get(K3S_SERVER.install()));
@@ -111,7 +111,7 @@ impl K3sServerResource {
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
             let detail = "The etcd_k3s_cluster does not store its token, so set the token in `token_wo` of this etcd_k3s_server.";
-            return request.failed(
+            return request.failure_response(
                 Diagnostic::error("The cluster's token is missing", detail)
                     .at(K3S_SERVER.token_wo())
                     .into(),
@@ -126,21 +126,24 @@ impl K3sServerResource {
             server: &decoded.server,
             topology: &decoded.topology,
             translation: decoded.translation.as_ref(),
-            etcd: &decoded.etcd,
+            as_etcd_cluster: &decoded.etcd,
             configuration: &decoded.configuration,
             token: token.as_ref(),
             agent_token: agent_token.as_ref(),
-            size: ordering::size(prior, planned),
+            cluster_size: ordering::cluster_size(prior, planned),
             deadline: Instant::now() + within,
-            claim: &request.claim,
-            previous: prior.known(K3S_SERVER.running_version()),
-            left: planned.known(K3S_SERVER.binary()).zip(sum),
-            restart: plan::restart(prior, planned),
+            ownership_claim: &request.ownership_claim,
+            prior_version: prior.known(K3S_SERVER.running_version()),
+            expected_binary_and_checksum: planned.known(K3S_SERVER.binary()).zip(sum),
+            planned_restart: plan::restart(prior, planned),
         };
         let thing = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
-        let (state, diagnostics) = match request.run(thing, Box::pin(bring_up.run()), Result::is_ok).await {
+        let (state, diagnostics) = match request
+            .run_as_owner(thing, Box::pin(bring_up.run()), Result::is_ok)
+            .await
+        {
             Ok(up) => {
-                let servers = &up.unverified;
+                let servers = &up.unverified_servers;
                 let warning = (!servers.is_empty()).then(|| MemberWarning::ConnectionsNotVerified { servers }.into());
                 (
                     state_after_apply(planned.clone(), &decoded, &up),
@@ -148,23 +151,27 @@ impl K3sServerResource {
                 )
             }
             Err(error) => {
-                let may_wait = error.is_unreached() && !self.connections.is_stop_requested();
+                let may_wait = error.own_server_is_unreachable() && !self.connections.is_stop_requested();
                 let Some(state) = state::unreached(prior, planned).filter(|_| may_wait) else {
                     let (cluster, error) = (&decoded.server.cluster, diagnostics::not_up(&decoded.server, &error));
                     let session = self.connections.session(cluster.id());
-                    return request.failed(size::add_to_errors(error.into(), &session, cluster.servers.len()));
+                    return request.failure_response(shrinking::add_voter_count_to_errors(
+                        error.into(),
+                        &session,
+                        cluster.servers.len(),
+                    ));
                 };
                 let (server, error) = (&decoded.server.server, error.to_string());
                 let warning = Warning::MemberNotChanged { server, error }.into();
                 (
                     state,
-                    request.postponement((decoded.server.cluster.id(), server), warning),
+                    request.postponed_change_warning((decoded.server.cluster.id(), server), warning),
                 )
             }
         };
         ApplyResponse {
             state,
-            private: request.claim.private_state().encode(),
+            private: request.ownership_claim.private_state().encode(),
             diagnostics,
         }
     }
@@ -199,24 +206,27 @@ impl K3sServerResource {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error)),
         };
-        if seen.is_nothing() {
+        if seen.was_never_installed() {
             return (Value::Null, diagnostics);
         }
         observed(&mut state, &decoded, &seen);
-        if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
+        if seen.is_running() && seen.binary_checksum_differs(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.write_to(&mut state);
             diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
-        } else if let Some(sum) = &seen.sum {
+        } else if let Some(sum) = &seen.binary_checksum {
             // The next start takes the program that is there.
             state.set(K3S_SERVER.binary_sha256(), sum.as_str());
         }
-        state.set(K3S_SERVER.binary(), seen.binary.clone());
+        state.set(K3S_SERVER.binary(), seen.binary_path.clone());
         state.set(K3S_SERVER.configuration(), seen.configuration.clone());
         // A damaged program tells no version. The data is still of the one that ran last, which the apply installs again.
         if let Some(version) = seen.version.as_ref().filter(|version| *version != "unknown") {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
-        let rotated = tokens::configured_token_differs(name, &peers(&self.connections, &decoded.server.cluster).await);
+        let rotated = tokens::configured_token_differs(
+            name,
+            &query_versions_and_tokens(&self.connections, &decoded.server.cluster).await,
+        );
         if rotated
             && self
                 .connections
@@ -232,13 +242,20 @@ impl K3sServerResource {
                 .into_iter()
                 .flatten(),
         );
-        if seen.pending || rotated || flannel_differs || (seen.is_to_renew() && seen.ended.is_empty()) {
+        if seen.restart_pending
+            || rotated
+            || flannel_differs
+            || (seen.needs_restart_to_renew_certs() && seen.expired_certificates.is_empty())
+        {
             ServiceState::RestartPending.write_to(&mut state);
         }
-        if seen.removed {
+        if seen.member_was_removed {
             ServiceState::MemberRemoved.write_to(&mut state);
         }
-        if is_superseded_by_newer_object(PrivateState::decode(private).object_id.as_ref(), seen.object.as_ref()) {
+        if is_superseded_by_newer_object(
+            PrivateState::decode(private).object_id.as_ref(),
+            seen.owning_object.as_ref(),
+        ) {
             ServiceState::OwnedByOtherObject.write_to(&mut state);
         }
         diagnostics.append(self.check_health(&mut state, &decoded, &host, &seen).await);
@@ -293,7 +310,7 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
         place.private_address,
     ]
     .map(|address| format!("https://{}", std::net::SocketAddr::new(address, API_PORT)));
-    let configuration = model::configuration(&server, &topology, translation.as_ref())?;
+    let configuration = model::render_config(&server, &topology, translation.as_ref())?;
     Some(Decoded {
         etcd: server.cluster.as_etcd_cluster(),
         server,
@@ -316,11 +333,11 @@ impl Resource for K3sServerResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        given::on_server_identity()
+        import_id::member_identity_attributes()
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        given::member_identity_from_state(state)
+        import_id::member_identity_from_state(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -361,7 +378,7 @@ impl Resource for K3sServerResource {
             &request.prior,
             &planned,
         ));
-        let version = |block: &Value, name: Field<String>| block.known(name).map(install::version_text);
+        let version = |block: &Value, name: Field<String>| block.known(name).map(install::with_v_prefix);
         if let (Some(from), Some(to)) = (
             version(&request.prior, K3S_SERVER.running_version()),
             version(&planned, K3S_SERVER.version()),
@@ -380,14 +397,20 @@ impl Resource for K3sServerResource {
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
-            let changes_shared =
-                |before: &Decoded| model::shared(&before.configuration) != model::shared(&now.configuration);
-            if now.server.has_etcd() && before.as_ref().is_some_and(changes_shared) {
+            let changes_shared = |before: &Decoded| {
+                model::parse_shared_options(&before.configuration) != model::parse_shared_options(&now.configuration)
+            };
+            if now.server.has_embedded_etcd() && before.as_ref().is_some_and(changes_shared) {
                 let (session, change) = (
                     self.connections.session(now.server.cluster.id()),
                     "the options that all servers share",
                 );
-                diagnostics.extend(ordering::refuse_swap(&session, &request.prior, &planned, change));
+                diagnostics.extend(ordering::refuse_swap_with_restart(
+                    &session,
+                    &request.prior,
+                    &planned,
+                    change,
+                ));
             }
             let new_token = agents::token_differs(&request.prior, config);
             let of_restart = plan::derived_options_restart_warning(&request.prior, &planned, &now, new_token);
@@ -395,7 +418,7 @@ impl Resource for K3sServerResource {
             diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
         diagnostics.append(volumes::plan_warning(&request.prior, &planned));
-        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
+        let (private, twice) = MEMBERS.plan_create_or_keep(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         let private = volumes::noted(&request.prior, &planned, private);
         PlanResponse {
@@ -407,7 +430,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, mut diagnostics) = MEMBERS.goes(&self.connections, prior, &private).await;
+        let (private, mut diagnostics) = MEMBERS.plan_delete(&self.connections, prior, &private).await;
         diagnostics.append(volumes::delete_warning(prior));
         (private.encode(), diagnostics)
     }
@@ -466,12 +489,12 @@ impl Resource for K3sServerResource {
                 );
                 return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
             }
-            let steps = Leave {
+            let steps = K3sServerRemoval {
                 connections: &self.connections,
                 server: &decoded.server,
                 topology: &decoded.topology,
                 translation: decoded.translation.as_ref(),
-                etcd: &decoded.etcd,
+                as_etcd_cluster: &decoded.etcd,
             };
             let delete = DeleteRequest {
                 reason,

@@ -1,18 +1,18 @@
 //! The object of Terraform's that a k3s server belongs to.
 
 use super::{Decoded, K3sServerResource};
-use crate::backend::k3s::directory;
+use crate::backend::k3s::cluster_config_dir;
 use crate::backend::k3s::server::server_resource_key;
-use crate::blocks::ownership::objects::Members;
+use crate::blocks::ownership::objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 
 /// Its servers, for what concerns all kinds of members.
-pub(super) const MEMBERS: Members = Members {
-    block: "etcd_k3s_server",
-    cluster: K3S_CLUSTER.id(),
+pub(super) const MEMBERS: MemberResourceType = MemberResourceType {
+    type_name: "etcd_k3s_server",
+    cluster_id_field: K3S_CLUSTER.id(),
     resource_key: server_resource_key,
 };
 
@@ -30,14 +30,14 @@ impl Decoded {
 
 impl K3sServerResource {
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
-        match decoded.on_server(&directory(&decoded.server.cluster.name)) {
+        match decoded.on_server(&cluster_config_dir(&decoded.server.cluster.name)) {
             Some(on_server) => on_server.owner(&self.connections, private).await,
             None => Owner::ThisObject,
         }
     }
 
     pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
-        let folder = directory(&decoded.server.cluster.name);
+        let folder = cluster_config_dir(&decoded.server.cluster.name);
         decoded.on_server(&folder)?.recorded_owner(&self.connections).await
     }
 }

@@ -3,8 +3,8 @@
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use super::{Decoded, decoded};
-use crate::backend::k3s::server::apply_context::Restart;
-use crate::backend::k3s::server::{install, model, program};
+use crate::backend::k3s::server::apply_context::PlannedRestart;
+use crate::backend::k3s::server::{binary, install, model};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::config::schema::server::SERVER;
@@ -23,10 +23,10 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     };
     let (binary, sum) = decoded
         .as_ref()
-        .and_then(|decoded| program::desired_path_and_checksum(&decoded.server))
+        .and_then(|decoded| binary::desired_path_and_checksum(&decoded.server))
         .unzip();
     planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
-    let text = |value: &Value| value.as_str().map(install::version_text);
+    let text = |value: &Value| value.as_str().map(install::with_v_prefix);
     let version = planned.get(K3S_SERVER.version()).clone();
     if text(&version).is_some() && text(&version) == text(prior.get(K3S_SERVER.version())) {
         planned.set(K3S_SERVER.version(), prior.get(K3S_SERVER.version()).clone());
@@ -119,15 +119,15 @@ fn member_address(prior: &Value, planned: &Value) -> Value {
     }
 }
 
-pub(super) fn restart(prior: &Value, planned: &Value) -> Restart {
+pub(super) fn restart(prior: &Value, planned: &Value) -> PlannedRestart {
     let [before, after] =
         [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
     if !prior.is_null() && before != after {
-        Restart::Triggered
+        PlannedRestart::ByRestartTriggers
     } else if ServiceState::RestartPending.is_recorded_in(prior) {
-        Restart::Pending
+        PlannedRestart::ShownInPlan
     } else {
-        Restart::None
+        PlannedRestart::NoRestart
     }
 }
 

@@ -1,6 +1,6 @@
 //! The schema of a k3s server, and the validation of its configuration.
 
-use crate::backend::k3s::server::model::OWNED;
+use crate::backend::k3s::server::model::RESERVED_OPTIONS;
 use crate::backend::k3s::server::release;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
@@ -33,7 +33,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         diagnostics.push(Diagnostic::error("`install` needs exactly one source", detail).at(at.clone()));
     }
     let version = config.get(K3S_SERVER.version());
-    if install.is_null() && !version.is_unknown() && !version.as_str().is_some_and(release::is_version) {
+    if install.is_null() && !version.is_unknown() && !version.as_str().is_some_and(release::is_release_name) {
         let detail = "Without `install`, the server downloads a release of k3s. Set `version` to its full name, such as \"v1.36.3+k3s1\". The releases \
             are listed at https://github.com/k3s-io/k3s/releases.";
         diagnostics.push(Diagnostic::error("`version` names no release of k3s", detail).at(K3S_SERVER.version()));
@@ -47,7 +47,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
         let at = K3S_SERVER.config().entry_path(option);
         let plain = option.trim_end_matches('+');
-        if let Some((_, why)) = OWNED.iter().find(|(owned, _)| *owned == plain) {
+        if let Some((_, why)) = RESERVED_OPTIONS.iter().find(|(owned, _)| *owned == plain) {
             diagnostics
                 .push(Diagnostic::error(format!("{plain} can't be set"), format!("In this provider, {why}.")).at(at));
         } else if plain != option

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Decoded;
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
-use crate::backend::k3s::server::model::shared;
+use crate::backend::k3s::server::model::parse_shared_options;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared_options::{OptionDifference, SharedOptions};
@@ -24,13 +24,15 @@ pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> 
 
 /// Compares what is planned with what was before, and with what is planned for the other servers.
 pub(super) fn check(connections: &Connections, before: Option<&Decoded>, now: &Decoded) -> Diagnostics {
-    let own = shared(&now.configuration);
+    let own = parse_shared_options(&now.configuration);
     let others = connections.exchange_shared_options(&key(&now.server.cluster), &now.server.server, &own);
     compare(
         &now.server.server,
         now.server.config.as_ref(),
         &own,
-        before.map(|before| shared(&before.configuration)).as_ref(),
+        before
+            .map(|before| parse_shared_options(&before.configuration))
+            .as_ref(),
         &others,
     )
 }

@@ -1,8 +1,8 @@
 //! Builds the state of a k3s server.
 
 use super::{Decoded, agents};
-use crate::backend::k3s::server::apply_context::Up;
-use crate::backend::k3s::server::install::Installed;
+use crate::backend::k3s::server::apply_context::K3sServerOutcome;
+use crate::backend::k3s::server::install::K3sInstallation;
 use crate::config::model::cluster_reference;
 use crate::config::model::k3s::API_PORT;
 use crate::config::model::service_state::ServiceState;
@@ -11,8 +11,8 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
 /// Writes the observed state into the attributes.
-pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
-    let service = match seen.service() {
+pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &K3sInstallation) {
+    let service = match seen.service_state() {
         unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
         unit if unit.has_failed() => ServiceState::Failed,
@@ -37,14 +37,14 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
 }
 
 /// The state of a server that was brought up.
-pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &Up) -> Value {
+pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &K3sServerOutcome) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
     let sum = state.get(K3S_SERVER.binary_sha256()).clone();
-    state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
-    observed(&mut state, decoded, &up.installed);
+    state.set(K3S_SERVER.binary_sha256(), up.binary.checksum.clone());
+    observed(&mut state, decoded, &up.installation);
     // Values that the plan left unchanged must stay unchanged.
     for (name, before) in [
         (K3S_SERVER.join_token(), token),
@@ -59,8 +59,8 @@ pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &Up) -> V
     let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
     ServiceState::Running.write_to(&mut state);
-    state.set(K3S_SERVER.binary(), up.program.path.as_str());
-    state.set(K3S_SERVER.running_version(), up.program.version.as_str());
+    state.set(K3S_SERVER.binary(), up.binary.path.as_str());
+    state.set(K3S_SERVER.running_version(), up.binary.version.as_str());
     state.unknown_as_null()
 }
 

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{AccessEntity, Claim};
-use crate::blocks::access::updating::{self, Cause};
+use crate::blocks::access::claims::{AccessEntity, EntityClaim};
+use crate::blocks::access::updating::{self, ApplyReason};
 use crate::blocks::access::{
-    AccessError, Cluster, READ, belongs_to_another, deleted, import, looked, plan, plan_destroy,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_owned_by_newer_object, plan_destroy,
+    plan_resource, refresh_response,
 };
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -41,12 +42,12 @@ impl KeyResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::from_block(&self.connections, state)?
-            .enter_to_refresh()
+        let api = TargetCluster::from_block(&self.connections, state)?
+            .connect_for_refresh()
             .await?;
         let thing = AccessEntity::from_block(KIND, state);
         let (there, private) = tokio::try_join!(
-            api.get_key_entry(key(state), READ),
+            api.get_key_entry(key(state), REFRESH_TIMEOUT),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         let Some(there) = there else { return Ok(None) };
@@ -61,13 +62,13 @@ impl KeyResource {
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let mut written = None;
-        let work = async |_: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| {
+        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
             written = Some(write::write(api, &request, claim).await?);
             Ok(())
         };
         let what = format!("The key {}", key(&request.planned));
         let named = (KIND, what.as_str(), KEY.key().to_path());
-        let mut response = updating::apply(&self.connections, named, &request, work).await;
+        let mut response = updating::create_or_update(&self.connections, named, &request, work).await;
         if response.diagnostics.has_errors() {
             response.private = request.private;
             return response;
@@ -92,19 +93,21 @@ impl KeyResource {
     }
 
     async fn delete_key(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
+        let api = &TargetCluster::from_block(&self.connections, prior)?
+            .connect_for_delete()
+            .await?;
         let thing = AccessEntity::from_block(KIND, prior);
         for _ in 0..ATTEMPTS {
-            let noted = thing.note(api).await?.map_or(0, |note| note.revision);
-            if belongs_to_another(&self.connections, &thing, api, private).await? {
+            let noted = thing.read_owner_record(api).await?.map_or(0, |note| note.revision);
+            if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
                 return Ok(());
             }
-            if thing.is_replaced(private) {
+            if thing.is_being_replaced(private) {
                 return Ok(thing.leave_to_successor(api).await?);
             }
-            let both = [(key(prior), None), (thing.key(), None)];
+            let both = [(key(prior), None), (thing.claim_key(), None)];
             if api
-                .compare_and_swap(&[(thing.key(), noted)], &both, READ)
+                .compare_and_swap(&[(thing.claim_key(), noted)], &both, REFRESH_TIMEOUT)
                 .await?
                 .is_some()
             {
@@ -134,7 +137,7 @@ impl Resource for KeyResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity(Some("The name of the key."))
+        import::identity_attributes(Some("The name of the key."))
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -142,7 +145,7 @@ impl Resource for KeyResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, Some(KEY.key())).await
+        import::import_resource(&self.connections, self.name(), &request, Some(KEY.key())).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -152,12 +155,12 @@ impl Resource for KeyResource {
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let prior = request.prior.clone();
         value::plan(&prior, &request.config, &mut request.planned);
-        let revision = match Cause::from_plan(&prior, &request.planned, &request.private) {
-            Cause::Cluster | Cause::Claim => prior.get(KEY.revision()).clone(),
-            Cause::Create | Cause::Arguments | Cause::OtherData => Value::Unknown,
+        let revision = match ApplyReason::from_plan(&prior, &request.planned, &request.private) {
+            ApplyReason::OnlyClusterAttributeChanged | ApplyReason::OwnershipLost => prior.get(KEY.revision()).clone(),
+            ApplyReason::Create | ApplyReason::ArgumentsChanged | ApplyReason::ClusterDataReplaced => Value::Unknown,
         };
         request.planned.set(KEY.revision(), revision);
-        plan(&self.connections, KIND, request)
+        plan_resource(&self.connections, KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
@@ -167,7 +170,7 @@ impl Resource for KeyResource {
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
         let what = format!("The key {}", key(&request.state));
-        looked(&self.connections, &what, request, found).await
+        refresh_response(&self.connections, &what, request, found).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -181,6 +184,6 @@ impl Resource for KeyResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_key(&request.prior, &request.private).await;
         let what = format!("The key {}", key(&request.prior));
-        deleted(&self.connections, (KIND, &what), request, outcome).await
+        delete_response(&self.connections, (KIND, &what), request, outcome).await
     }
 }

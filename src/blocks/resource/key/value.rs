@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::key;
-use crate::blocks::access::{AccessError, failure};
+use crate::blocks::access::{AccessError, error_diagnostic};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{KEY, decode_base64};
 use crate::core::access::AccessRefusal;
@@ -50,7 +50,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
         return Some(Diagnostic::error("A key needs exactly one value", detail).at(KEY.value()));
     }
     let refusal = check_size(key(config), &secret(config).or_else(|| shown(config))?).err()?;
-    Some(failure("The key's value is too large", &refusal).at(KEY.value()))
+    Some(error_diagnostic("The key's value is too large", &refusal).at(KEY.value()))
 }
 
 /// Refuses what a refresh could not read back.

@@ -1,10 +1,10 @@
 //! Writes a key. Its value and the note of its owner change in one transaction. So if both have the same revision, Terraform wrote the value.
 
 use super::{ATTEMPTS, key, value};
-use crate::blocks::access::objects::{Claim, OwnerNote};
-use crate::blocks::access::updating::{Cause, has_other_data};
-use crate::blocks::access::warnings::Warning;
-use crate::blocks::access::{AccessError, READ, by_hand};
+use crate::blocks::access::claims::{EntityClaim, OwnerRecord};
+use crate::blocks::access::updating::{ApplyReason, cluster_data_was_replaced};
+use crate::blocks::access::warnings::AccessWarning;
+use crate::blocks::access::{AccessError, REFRESH_TIMEOUT, manual_commands};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::core::access::key::{ChangeTrigger, KeyOwner, KeyStep, ObservedKey, decide_key_step};
@@ -23,15 +23,18 @@ pub(super) struct Written {
 pub(super) async fn write(
     api: &MemberApi,
     request: &ApplyRequest,
-    claim: &mut Claim<'_>,
+    claim: &mut EntityClaim<'_>,
 ) -> Result<Written, AccessError> {
     let (key, occasion) = (key(&request.planned), occasion(request));
     let secret = value::secret(&request.config);
     let is_secret = secret.is_some();
     let wanted = secret.or_else(|| value::shown(&request.planned).filter(|_| value::is_exact(request)));
-    let (note_key, object) = (claim.entity().key().to_owned(), claim.object().to_string());
+    let (note_key, object) = (claim.entity().claim_key().to_owned(), claim.object().to_string());
     for _ in 0..ATTEMPTS {
-        let (there, note) = tokio::try_join!(api.get_key_entry(key, READ), claim.entity().note(api))?;
+        let (there, note) = tokio::try_join!(
+            api.get_key_entry(key, REFRESH_TIMEOUT),
+            claim.entity().read_owner_record(api)
+        )?;
         let (revision, noted) = (
             there.as_ref().map(|there| there.mod_revision),
             note.as_ref().map(|note| note.revision),
@@ -58,27 +61,27 @@ pub(super) async fn write(
                 // A planned change overwrites whatever the key has, however often an application writes it.
                 seen.extend((occasion != ChangeTrigger::ValueChanged).then_some((key, revision.unwrap_or(0))));
             }
-            (KeyStep::WriteValueAndClaim, None) => warnings.push(Warning::KeyNotWritten { key }),
+            (KeyStep::WriteValueAndClaim, None) => warnings.push(AccessWarning::KeyNotWritten { key }),
             (KeyStep::WriteClaimOnly | KeyStep::NoChange, _) => {
                 let is_news = found == ObservedKey::DifferentValue && occasion != ChangeTrigger::Reclaim;
-                warnings.extend(is_news.then_some(Warning::KeyDiffers { key }));
+                warnings.extend(is_news.then_some(AccessWarning::KeyValueDiffers { key }));
             }
         }
         let mut revision = revision.filter(|_| found == ObservedKey::SameValue);
         if step != KeyStep::NoChange {
             let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
-            let changed = match api.compare_and_swap(&seen, &changes, READ).await {
+            let changed = match api.compare_and_swap(&seen, &changes, REFRESH_TIMEOUT).await {
                 Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
                 changed => changed?,
             };
             let Some(now) = changed else { continue };
-            claim.noted();
+            claim.mark_record_written();
             revision = if changes.len() > 1 { Some(now) } else { revision };
         }
         let is_taken = owner == KeyOwner::OtherResource
             && found != ObservedKey::Missing
             && occasion != ChangeTrigger::ClusterDataReplaced;
-        warnings.extend(is_taken.then_some(Warning::KeyTaken { key }));
+        warnings.extend(is_taken.then_some(AccessWarning::KeyTakenFromOtherResource { key }));
         let warnings = warnings
             .into_iter()
             .map(|warning| Diagnostic::from(warning).at(KEY.key()))
@@ -93,26 +96,26 @@ fn occasion(request: &ApplyRequest) -> ChangeTrigger {
     let (prior, planned) = (&request.prior, &request.planned);
     let is_new = value::shown(prior) != value::shown(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
-    match Cause::from_plan(prior, planned, &request.private) {
-        Cause::Create => ChangeTrigger::Create,
+    match ApplyReason::from_plan(prior, planned, &request.private) {
+        ApplyReason::Create => ChangeTrigger::Create,
         _ if is_new => ChangeTrigger::ValueChanged,
-        _ if has_other_data(prior, planned) => ChangeTrigger::ClusterDataReplaced,
+        _ if cluster_data_was_replaced(prior, planned) => ChangeTrigger::ClusterDataReplaced,
         _ => ChangeTrigger::Reclaim,
     }
 }
 
-fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&KeyEntry>) -> KeyOwner {
-    let Some(note) = note.filter(|note| note.object.is_some()) else {
+fn owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<&KeyEntry>) -> KeyOwner {
+    let Some(note) = note.filter(|note| note.owner.is_some()) else {
         return KeyOwner::Unclaimed;
     };
     let snapshot = note.is_from_snapshot.then(|| KeyOwner::ClaimFromSnapshot {
         terraform_wrote_value: there.is_some_and(|there| there.mod_revision == note.revision),
     });
-    if note.object.as_ref() == Some(claim.object()) {
+    if note.owner.as_ref() == Some(claim.object()) {
         return snapshot.unwrap_or(KeyOwner::ThisResource);
     }
-    match note.in_this_run() {
-        _ if note.is_left() => KeyOwner::Predecessor,
+    match note.owner_event_in_this_run() {
+        _ if note.is_left_to_successor() => KeyOwner::Predecessor,
         Some(PlanEvent::Comes) => KeyOwner::OtherBlock,
         Some(_) => KeyOwner::Predecessor,
         None => snapshot.unwrap_or(KeyOwner::OtherResource),
@@ -125,7 +128,7 @@ fn foreign(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
     let advice = match is_secret {
         true => format!(
             "Choose a different key. Or, to replace the existing value with your secret, run `{}` on a server of the cluster, and apply again",
-            by_hand::remove(cluster.unwrap_or_default(), super::KIND, key)
+            manual_commands::removal_command(cluster.unwrap_or_default(), super::KIND, key)
         ),
         false => "Import it (`terraform import`) to manage it, or choose a different key".to_owned(),
     };

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::refusals::MemberBlockRefusal;
 use super::{MemberResource, READ, drift};
 use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
-use crate::backend::etcd::member::parts::configuration::client_listeners;
+use crate::backend::etcd::member::parts::configuration::client_listen_addresses;
 use crate::backend::etcd::member::parts::old_service::data_dir_after_adopted_member;
 use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::model::server::ServerModel;
@@ -187,7 +187,7 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
 
 /// The addresses at which clients reach the old service, and will not reach the member.
 fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
-    let new = client_listeners(server, old.uses_tls);
+    let new = client_listen_addresses(server, old.uses_tls);
     let stays = |url: &&ListenUrl| {
         let address = url.ip_address().unwrap_or(server.loopback_address());
         url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)

@@ -13,10 +13,10 @@ use super::warnings::{Warning, degraded_health_warning};
 use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side_services, snapshots};
 use crate::backend::etcd::member::apply_context::MemberApply;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::outcome::Up;
-use crate::backend::etcd::member::{Decoded, member_resource_key};
-use crate::blocks::ownership::change::Request;
-use crate::blocks::ownership::{ordering, size};
+use crate::backend::etcd::member::outcome::MemberOutcome;
+use crate::backend::etcd::member::{DecodedMember, member_resource_key};
+use crate::blocks::ownership::change::MemberApplyRequest;
+use crate::blocks::ownership::{ordering, shrinking};
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
@@ -41,7 +41,7 @@ impl MemberResource {
                 let alarms = self.alarms_once_up(&change, &bring_up, &up).await;
                 change.succeeded(&bring_up, &up, alarms)
             }
-            Err(error @ MemberApplyError::Stopped { runs: true }) => change.interrupted(&error),
+            Err(error @ MemberApplyError::Interrupted { is_running: true }) => change.interrupted(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
             Err(error) => {
                 let (member, prior) = (change.member(), &change.request.prior);
@@ -49,16 +49,17 @@ impl MemberResource {
                     self.connections.session(member.cluster.token()),
                     member.cluster.servers.len(),
                 );
-                let errors = size::add_to_errors(explain(member, prior, &error).into(), &session, servers);
-                change.request.failed(errors)
+                let errors =
+                    shrinking::add_voter_count_to_errors(explain(member, prior, &error).into(), &session, servers);
+                change.request.failure_response(errors)
             }
         }
     }
 
-    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &MemberApply<'_>, up: &Up) -> Diagnostics {
+    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &MemberApply<'_>, up: &MemberOutcome) -> Diagnostics {
         match bring_up.etcd_client() {
             // A founder without a quorum has nothing to say yet.
-            Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify => {
+            Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify_peer_connections => {
                 Box::pin(self.alarms_after(&change.decoded, etcd_client, up.status.as_ref())).await
             }
             _ => Diagnostics::new(),
@@ -68,8 +69,8 @@ impl MemberResource {
 
 /// A decoded request to create or update a member.
 struct Change<'a> {
-    request: Request<'a>,
-    decoded: Decoded,
+    request: MemberApplyRequest<'a>,
+    decoded: DecodedMember,
     deadline: Instant,
 }
 
@@ -79,11 +80,11 @@ impl<'a> Change<'a> {
         request: ApplyRequest,
         within: Duration,
     ) -> Result<Self, Box<ApplyResponse>> {
-        let mut request = Request::new(connections, request)?;
+        let mut request = MemberApplyRequest::new(connections, request)?;
         snapshots::refine(&request.config, &mut request.planned);
         plan::fill_data_dir(&mut request.planned);
         let (planned, config) = (&request.planned, &request.config);
-        let mut decoded = decoded(planned).map_err(|diagnostics| Box::new(request.failed(diagnostics)))?;
+        let mut decoded = decoded(planned).map_err(|diagnostics| Box::new(request.failure_response(diagnostics)))?;
         if !planned.get(MEMBER.certificate_serials()).is_unknown() {
             // A certificate that has become due since the plan waits for the next one, unless it has expired.
             decoded.member.renew_before = Some("0s".to_owned());
@@ -109,7 +110,7 @@ impl<'a> Change<'a> {
         session.member_changes.announce_incoming(&self.member().server);
     }
 
-    fn member_apply<'b>(&'b self, keys: &'b CaKeys) -> MemberApply<'b> {
+    fn member_apply<'b>(&'b self, ca_keys: &'b CaKeys) -> MemberApply<'b> {
         let (prior, planned, decoded) = (&self.request.prior, &self.request.planned, &self.decoded);
         MemberApply {
             connections: self.request.connections,
@@ -118,21 +119,21 @@ impl<'a> Change<'a> {
             topology: &decoded.topology,
             layout: &decoded.layout,
             version: &decoded.version,
-            keys,
-            verify: self.needs_verification(),
-            existed: !prior.is_null(),
-            previous: own_data::previous(prior, &decoded.member),
+            ca_keys,
+            verify_peer_connections: self.needs_verification(),
+            exists_in_state: !prior.is_null(),
+            prior: own_data::previous(prior, &decoded.member),
             had_quorum: self.had_quorum(),
-            keeps_running: super::restarts::is_ruled_out(&self.request.private),
-            suspect: drift::is_copied(prior),
-            program: program::known(prior, planned),
-            moved: moved::moved(&decoded.member, &decoded.topology, prior),
-            size: ordering::size(prior, planned),
+            plan_promised_no_restart: super::restarts::is_ruled_out(&self.request.private),
+            may_have_copied_data: drift::is_copied(prior),
+            expected_binary: program::known(prior, planned),
+            address_changes: moved::moved(&decoded.member, &decoded.topology, prior),
+            cluster_size: ordering::cluster_size(prior, planned),
             deadline: self.deadline,
-            claim: &self.request.claim,
+            ownership_claim: &self.request.ownership_claim,
             etcd_client: OnceLock::new(),
             bootstrap_signal: Notify::new(),
-            earlier_snapshot: OnceLock::new(),
+            earlier_cluster_snapshot: OnceLock::new(),
         }
     }
 
@@ -149,36 +150,39 @@ impl<'a> Change<'a> {
             && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
-    async fn run(&self, bring_up: &mut MemberApply<'_>) -> Result<Up, MemberApplyError> {
+    async fn run(&self, bring_up: &mut MemberApply<'_>) -> Result<MemberOutcome, MemberApplyError> {
         let thing = member_resource_key(self.member().cluster.token(), &self.member().server);
         self.request
-            .run(thing, Box::pin(bring_up.run()), |outcome| {
-                matches!(outcome, Ok(_) | Err(MemberApplyError::Stopped { runs: true }))
+            .run_as_owner(thing, Box::pin(bring_up.run()), |outcome| {
+                matches!(outcome, Ok(_) | Err(MemberApplyError::Interrupted { is_running: true }))
             })
             .await
     }
 
-    fn succeeded(&self, bring_up: &MemberApply<'_>, up: &Up, mut diagnostics: Diagnostics) -> ApplyResponse {
+    fn succeeded(&self, bring_up: &MemberApply<'_>, up: &MemberOutcome, mut diagnostics: Diagnostics) -> ApplyResponse {
         let member = self.member();
-        if let Some(file) = bring_up.earlier_snapshot.get()
+        if let Some(file) = bring_up.earlier_cluster_snapshot.get()
             && self.should_report_once("earlier snapshots")
         {
             let cluster = &member.cluster.name;
             diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, file }.into());
         }
-        diagnostics.append(unverified(&member.server, &up.verified.outside));
-        diagnostics.append(degraded_health_warning(&member.server, &up.verified.remarks));
+        diagnostics.append(unverified(&member.server, &up.verification.unverified_members));
+        diagnostics.append(degraded_health_warning(
+            &member.server,
+            &up.verification.health_warnings,
+        ));
         // Otherwise the refresh or the plan of this run has warned.
         if self.request.prior.is_null() || drift::has_reconnect(&self.request.prior) {
             diagnostics.append(side_services::warnings(
                 &self.decoded,
-                &up.reconnect,
+                &up.reconnect_service,
                 up.lacks_etcdctl,
-                up.snapshots_unmounted.as_deref(),
+                up.unmounted_snapshot_mount.as_deref(),
             ));
         }
-        diagnostics.append(not_dialled(member, &up.left));
-        diagnostics.append(own_data::unconfirmed(&member.server, up.accepted));
+        diagnostics.append(not_dialled(member, &up.redial_warnings));
+        diagnostics.append(own_data::unconfirmed(&member.server, up.accepted_data));
         if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {
             diagnostics.extend(plan::unknown_release(&self.request.prior, &self.request.planned, arch));
         }
@@ -225,7 +229,7 @@ impl<'a> Change<'a> {
         let warning = Warning::MemberNotChanged { server, error }.into();
         let diagnostics = self
             .request
-            .postponement((self.member().cluster.token(), server), warning);
+            .postponed_change_warning((self.member().cluster.token(), server), warning);
         ApplyResponse {
             state: state.unknown_as_null(),
             private: self
@@ -238,7 +242,7 @@ impl<'a> Change<'a> {
 
     fn private_after(&self, answered: bool) -> PrivateState {
         self.request
-            .claim
+            .ownership_claim
             .private_state()
             .with_flag_set_to(self.had_quorum() || answered, PrivateFlag::HadQuorum)
     }

@@ -3,10 +3,12 @@
 use std::cmp::Ordering;
 
 use super::warnings::Warning;
-use super::{Decoded, ETCD_QUERY_TIMEOUT, READ, decoded};
-use crate::backend::etcd::member::parts::configuration::COMPACTION;
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, READ, decoded};
+use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
 use crate::backend::etcd::member::versions::version_report;
-use crate::blocks::ownership::ordering::{leaves_too_few, refuse_join, refuse_swap};
+use crate::blocks::ownership::ordering::{
+    refuse_join_during_change, refuse_swap_with_restart, too_few_stay_to_restart,
+};
 use crate::blocks::snapshot::planned::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
@@ -46,7 +48,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     // The others dial its new address from the start of the apply, and reach it only after its restart.
     if is_linked(planned) && !is_linked(prior) {
         let change = format!("`outbound_only` and `peer_port` of {server}");
-        if let Some(refusal) = refuse_join(&session, prior, planned, &change) {
+        if let Some(refusal) = refuse_join_during_change(&session, prior, planned, &change) {
             return Some(refusal);
         }
     }
@@ -54,16 +56,16 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     match wanted.cmp(&minor(prior, MEMBER.running_version())?) {
         Ordering::Equal => None,
         Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
-            refuse_join(&session, prior, planned, "`version`")
+            refuse_join_during_change(&session, prior, planned, "`version`")
         }
-        _ if !leaves_too_few(prior, planned) => None,
+        _ if !too_few_stay_to_restart(prior, planned) => None,
         _ => {
             let staying = query_remaining_members(connections, prior, planned)
                 .await
                 .unwrap_or_default();
             match can_join_without_restart(wanted, &staying) {
                 true => None,
-                false => refuse_swap(&session, prior, planned, "`version`"),
+                false => refuse_swap_with_restart(&session, prior, planned, "`version`"),
             }
         }
     }
@@ -75,7 +77,7 @@ async fn query_remaining_members(
     prior: &Value,
     planned: &Value,
 ) -> Option<Vec<MemberVersionReport>> {
-    let Decoded {
+    let DecodedMember {
         mut member, topology, ..
     } = decoded(prior).ok()?;
     let servers = planned.get(MEMBER.cluster().servers());
@@ -96,7 +98,10 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
     let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
         && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
-    let is_set = options.is_unknown() || COMPACTION.iter().any(|(option, _)| !options.entry(option).is_null());
+    let is_set = options.is_unknown()
+        || DEFAULT_COMPACTION_OPTIONS
+            .iter()
+            .any(|(option, _)| !options.entry(option).is_null());
     let name = planned.known(MEMBER.cluster().name())?;
     let is_first = || connections.session(name).once_per_run.should_report("no compaction");
     (prior.is_null() && is_restored && !is_set && is_first())

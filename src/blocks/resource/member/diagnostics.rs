@@ -5,7 +5,7 @@ use super::model::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::observation::Setting;
+use crate::backend::etcd::member::observation::SnapshotSetting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::ADVICE_BEFORE_CA_ROTATION;
 use crate::core::membership::member::MemberRefusal;
@@ -37,19 +37,20 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
 /// The error with the attribute that it is about. One that has a `prior` state and was not changed may well be up.
 pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
-    let at = match error {
+    let setting = match error {
         MemberApplyError::Binary(_) => MEMBER.binary().to_path(),
-        MemberApplyError::Scheduled { at, .. } => match at {
-            Setting::All => MEMBER.snapshots().to_path(),
-            Setting::Schedule => MEMBER.snapshots().schedule().to_path(),
-            Setting::Directory => MEMBER.snapshots().directory().to_path(),
-            Setting::Bucket => MEMBER.snapshots().s3().to_path(),
+        MemberApplyError::SnapshotScheduleBlocked { setting, .. } => match setting {
+            SnapshotSetting::WholeAttribute => MEMBER.snapshots().to_path(),
+            SnapshotSetting::Schedule => MEMBER.snapshots().schedule().to_path(),
+            SnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
+            SnapshotSetting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
-        MemberApplyError::OldForSnapshot { .. } | MemberApplyError::Version { .. } => MEMBER.version().to_path(),
-        MemberApplyError::Join { .. } => MEMBER.config().to_path(),
-        MemberApplyError::DesiredFiles(DesiredFilesError::Config(_)) | MemberApplyError::Configuration { .. } => {
-            MEMBER.config().to_path()
+        MemberApplyError::VersionOlderThanSnapshot { .. } | MemberApplyError::VersionChangeRefused { .. } => {
+            MEMBER.version().to_path()
         }
+        MemberApplyError::JoinRefused { .. } => MEMBER.config().to_path(),
+        MemberApplyError::DesiredFiles(DesiredFilesError::InvalidConfig(_))
+        | MemberApplyError::ConfigurationRejected { .. } => MEMBER.config().to_path(),
         MemberApplyError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
         MemberApplyError::Refused { refusal, .. } => match refusal {
             MemberRefusal::ForeignData
@@ -63,11 +64,16 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
         },
         _ => MEMBER.server().to_path(),
     };
-    let what = if matches!(error, MemberApplyError::WentBack { .. }) {
+    let what = if matches!(error, MemberApplyError::AdoptionReverted { .. }) {
         "was not adopted"
-    } else if existed && error.changed_nothing() {
+    } else if existed && error.left_member_unchanged() {
         "was not changed"
-    } else if existed && matches!(error, MemberApplyError::Connections(_) | MemberApplyError::Binary(_)) {
+    } else if existed
+        && matches!(
+            error,
+            MemberApplyError::ConnectionFailed(_) | MemberApplyError::Binary(_)
+        )
+    {
         "could not be updated"
     } else if existed {
         "was not fully updated"
@@ -83,7 +89,7 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
         _ => error.to_string(),
     };
     Diagnostic::error(format!("Member {} {what}", member.server), detail)
-        .at(at)
+        .at(setting)
         .with_default_code(Some(error.code()))
 }
 

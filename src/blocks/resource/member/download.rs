@@ -30,7 +30,7 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
     )
     .ok()?;
     let host = connections.connect(&server, READ, false).await.ok()?;
-    let missing = tools::missing(&host, &version, prior.is_null().then_some(&layout))
+    let missing = tools::missing_download_tools(&host, &version, prior.is_null().then_some(&layout))
         .await
         .ok()?;
     (!missing.is_empty()).then(|| Warning::DownloadToolsMissing { name, missing }.into())

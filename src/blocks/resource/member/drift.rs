@@ -4,7 +4,7 @@ mod sentences;
 
 pub(super) use sentences::upgrade;
 
-use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
+use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::damage::DataDamage;
@@ -20,94 +20,116 @@ const SERVER: &str = "server";
 
 /// Whether the member was imported and its foreign service has it still, though that may be stopped by now. `state` is that of the last refresh.
 pub(super) fn awaits_adoption(state: &Value, seen: &ObservedMemberServer) -> bool {
-    seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
+    seen.cluster_token.is_none()
+        && (seen.foreign_service_is_running() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
 }
 
 /// Notes that the data of the member is wrong in a way that a plan shows nowhere else.
 pub(super) fn note_damage(state: &mut Value, damage: &DataDamage) {
     if let DataDamage::CopiedFromOtherServer { source_server } = damage {
         let text = format!("is that of the member on {source_server}, whose data was copied");
-        add(state, MEMBER_ID, Difference::with(Kind::Copied, text));
+        add(state, MEMBER_ID, DriftEntry::with_detail(DriftKind::CopiedData, text));
     }
 }
 
 /// Notes that the member belongs to another object; the next apply makes it this one's again.
 pub(super) fn note_other_object(state: &mut Value) {
-    add(state, OBJECT, Kind::OtherObject);
+    add(state, OBJECT, DriftKind::OwnedByOtherResource);
 }
 
 /// Notes that the cluster's member list does not have the member.
 pub(super) fn note_removed(state: &mut Value) {
-    add(state, MEMBER_LIST, Kind::Removed);
+    add(state, MEMBER_LIST, DriftKind::RemovedFromMemberList);
 }
 
 /// Notes the peer URLs that the cluster's member list has of the member, if `wanted` is not the only one.
 pub(super) fn note_peer_url(state: &mut Value, listed: &[String], wanted: &str) {
     if listed != [wanted.to_owned()] {
         let text = format!("is {} in the member list", listed.join(", "));
-        add(state, PEER_URL, Difference::with(Kind::OtherPeerUrl, text));
+        add(
+            state,
+            PEER_URL,
+            DriftEntry::with_detail(DriftKind::ListedPeerUrlDiffers, text),
+        );
     }
 }
 
 /// The drift of an unreachable server that lacks the last changes.
 pub(super) fn unreachable_server_drift() -> Value {
     let mut drift = Drift::default();
-    drift.note(SERVER, Kind::Unreached);
+    drift.insert(SERVER, DriftKind::ServerUnreachable);
     value(drift)
 }
 
 /// The drift of an imported member that still runs as this service.
 pub(super) fn not_adopted_drift(service: &str) -> Value {
     let mut drift = Drift::default();
-    drift.note(service, Kind::NotAdopted);
+    drift.insert(service, DriftKind::NotAdopted);
     value(drift)
 }
 
 /// Whether the last refresh saw that the member's data is another server's member's.
 pub(super) fn is_copied(state: &Value) -> bool {
-    has(state, &[Kind::Copied])
+    has(state, &[DriftKind::CopiedData])
 }
 
 /// Whether an apply that ends the drift of `state` may make the member another one of the cluster's.
 pub(super) fn joins_again(state: &Value) -> bool {
-    has(state, &[Kind::Removed, Kind::NoData, Kind::TokenMissing])
+    has(
+        state,
+        &[
+            DriftKind::RemovedFromMemberList,
+            DriftKind::NoMemberData,
+            DriftKind::TokenMissing,
+        ],
+    )
 }
 
 /// Whether the member list has another peer URL of the member.
 pub(super) fn lists_another_url(state: &Value) -> bool {
-    has(state, &[Kind::OtherPeerUrl])
+    has(state, &[DriftKind::ListedPeerUrlDiffers])
 }
 
 /// Whether an apply that ends the drift of `state` may leave another program there.
 pub(super) fn brings_program(state: &Value) -> bool {
     has(
         state,
-        &[Kind::ProgramMissing, Kind::ProgramDiffers, Kind::ProgramWritable],
+        &[
+            DriftKind::BinaryMissing,
+            DriftKind::BinaryDiffers,
+            DriftKind::BinaryWritableByNonRoot,
+        ],
     )
 }
 
 /// Whether the member of `state` still has to be adopted from its foreign service.
 pub(super) fn is_to_be_adopted(state: &Value) -> bool {
-    has(state, &[Kind::NotAdopted, Kind::AdoptionBegun])
+    has(state, &[DriftKind::NotAdopted, DriftKind::AdoptionUnfinished])
 }
 
 /// The same, if nothing of that has begun. Its data directory can still be chosen then.
 pub(super) fn awaits_hand_over(state: &Value) -> bool {
-    has(state, &[Kind::NotAdopted])
+    has(state, &[DriftKind::NotAdopted])
 }
 
 /// Whether an apply that ends the drift of `state` issues certificates.
 pub(super) fn issues_certificates(state: &Value) -> bool {
     has(
         state,
-        &[Kind::CertificateMissing, Kind::CertificateDiffers, Kind::CertificateDue],
+        &[
+            DriftKind::CertificateMissing,
+            DriftKind::CaCertificateDiffers,
+            DriftKind::CertificateNeedsRenewal,
+        ],
     )
 }
 
 /// Whether all drift of `state` may wait for a server that is down: the server was not reached, or lacks the service for silent connections.
 pub(super) fn may_wait(state: &Value) -> bool {
     let (service, mut drift) = (reconnect_part(state), state.known(MEMBER.drift()).into_iter().flatten());
-    drift.all(|(part, value)| *part == service || value.as_str().and_then(Kind::read) == Some(Kind::Unreached))
+    drift.all(|(part, value)| {
+        *part == service || value.as_str().and_then(DriftKind::from_drift_value) == Some(DriftKind::ServerUnreachable)
+    })
 }
 
 /// Whether an apply that ends the drift of `state` changes the service for silent connections.
@@ -121,23 +143,28 @@ fn reconnect_part(state: &Value) -> String {
 
 /// The attribute.
 pub(super) fn value(drift: Drift) -> Value {
-    Value::Map(drift.entries().map(|(part, text)| (part, text.into())).collect())
+    Value::Map(
+        drift
+            .into_attribute_entries()
+            .map(|(part, text)| (part, text.into()))
+            .collect(),
+    )
 }
 
 /// Notes one difference in a state that has others.
-pub(super) fn add(state: &mut Value, part: &str, difference: impl Into<Difference>) {
+pub(super) fn add(state: &mut Value, part: &str, difference: impl Into<DriftEntry>) {
     let mut drift = state.known(MEMBER.drift()).cloned().unwrap_or_default();
     drift.insert(part.to_owned(), difference.into().to_string().into());
     state.set(MEMBER.drift(), drift);
 }
 
 /// The kinds that a state has; `None` for the code `unknown`, and for the codes of a newer provider.
-fn kinds(state: &Value) -> impl Iterator<Item = Option<Kind>> {
+fn kinds(state: &Value) -> impl Iterator<Item = Option<DriftKind>> {
     let drift = state.known(MEMBER.drift()).into_iter().flatten();
-    drift.map(|(_, value)| value.as_str().and_then(Kind::read))
+    drift.map(|(_, value)| value.as_str().and_then(DriftKind::from_drift_value))
 }
 
 /// Whether a state has one of these.
-fn has(state: &Value, any: &[Kind]) -> bool {
+fn has(state: &Value, any: &[DriftKind]) -> bool {
     kinds(state).flatten().any(|kind| any.contains(&kind))
 }

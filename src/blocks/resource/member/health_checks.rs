@@ -6,11 +6,11 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
-use super::Decoded;
+use super::DecodedMember;
 use super::warnings::Warning;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::{copied, transfer};
+use crate::backend::etcd::member::{copied_data, transfer};
 use crate::config::distribution::Distribution;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::DataDamage;
@@ -37,7 +37,7 @@ pub(super) enum Settled {
 
 pub(super) struct MemberHealthChecks<'a> {
     pub connections: &'a Connections,
-    pub decoded: &'a Decoded,
+    pub decoded: &'a DecodedMember,
     pub etcd_client: &'a EtcdClient<'a>,
 }
 
@@ -74,35 +74,37 @@ impl MemberHealthChecks<'_> {
             );
         }
         let server = &self.decoded.member.server;
-        let warning = Diagnostic::from(match transfer::arrived(host, &self.decoded.member.cluster.name).await {
-            Some(arrived) => Warning::MemberReceivingDatabase { server, arrived },
-            None => Warning::MemberSilent {
-                server,
-                has_quorum_without: has_quorum.is_some(),
-                log: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
-                    .await
-                    .excerpt,
+        let warning = Diagnostic::from(
+            match transfer::received_database_bytes(host, &self.decoded.member.cluster.name).await {
+                Some(arrived) => Warning::MemberReceivingDatabase { server, arrived },
+                None => Warning::MemberSilent {
+                    server,
+                    has_quorum_without: has_quorum.is_some(),
+                    log: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
+                        .await
+                        .excerpt,
+                },
             },
-        });
+        );
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Unresponsive), warning.into())
     }
 
     /// Whether a running member that does not answer has another member's data. Only its log can tell.
     pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
-        let Decoded {
+        let DecodedMember {
             member,
             topology,
             layout,
             ..
         } = self.decoded;
         let look = ObserveOptions {
-            data_id: true,
+            read_member_id_from_wal: true,
             ..ObserveOptions::default()
         };
         let seen = observe::observe(host, member, layout, look).await.ok()?;
         // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
-        copied::detect_copy_on_server(member, topology, &seen, None)
+        copied_data::detect_copy_on_server(member, topology, &seen, None)
     }
 
     /// Connecting and asking may each take `within`.
@@ -123,12 +125,12 @@ impl MemberHealthChecks<'_> {
             if let Some(answer) = self.query_member(QUERY_TIMEOUT).await {
                 return Settled::Responded(answer);
             }
-            if let Ok(process) = observe::process(host, &self.decoded.layout, QUERY_TIMEOUT).await
+            if let Ok(process) = observe::observe_process(host, &self.decoded.layout, QUERY_TIMEOUT).await
                 && process != seen.process
             {
                 return Settled::Ended;
             }
-            if !seen.young
+            if !seen.started_recently
                 || Instant::now() >= until
                 || self
                     .connections
@@ -156,7 +158,7 @@ impl MemberHealthChecks<'_> {
     /// A warning if the member's process ends again and again.
     pub(super) async fn detect_crash_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded.member.server;
-        if !seen.ends_again || self.responds_with_leader(server).await {
+        if !seen.is_crash_looping || self.responds_with_leader(server).await {
             return None;
         }
         Some(self.crash_loop_warning(host).await)

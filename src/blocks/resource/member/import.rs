@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{MemberResource, drift, model, plan};
-use crate::backend::etcd::member::parts::configuration::COMPACTION;
-use crate::blocks::import::{ImportedMember, find, given, hindered, response};
+use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
+use crate::blocks::import::{ImportedMember, import_error_with_code, import_id, member_import_response, read_cluster};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -20,36 +20,37 @@ use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
 pub(super) fn identity() -> Vec<Attribute> {
-    let mut identity = given::on_server_identity();
+    let mut identity = import_id::member_identity_attributes();
     identity.push(IDENTITY.adopted_from().attribute());
     identity
 }
 
 pub(super) fn identity_from_state(state: &Value) -> Value {
-    let mut identity = given::member_identity_from_state(state);
+    let mut identity = import_id::member_identity_from_state(state);
     identity.set(IDENTITY.adopted_from(), Value::Null);
     identity
 }
 
 impl MemberResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        response(self.read_state_from_server(request).await)
+        member_import_response(self.read_state_from_server(request).await)
     }
 
     async fn read_state_from_server(
         &self,
         request: &ImportRequest,
     ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
-        let given = given::member(request, "etcd_member")?;
-        let found = find(&self.connections, &given).await?;
+        let given = import_id::parse_member_import(request, "etcd_member")?;
+        let found = read_cluster(&self.connections, &given).await?;
         let what = format!("The member on server {}", given.server);
         let member = found.members.get(&given.server).cloned().unwrap_or_default();
         let state = match &given.adopted_from {
-            Some(_) => Ok(foreign_state(&given.server, found.cluster, &member)),
-            None => member_state(&given.server, found.cluster, &member),
+            Some(_) => Ok(foreign_state(&given.server, found.cluster_attributes, &member)),
+            None => member_state(&given.server, found.cluster_attributes, &member),
         };
-        let state =
-            with_defaults(state.map_err(|problem| hindered(RefusalCode::ImportMemberUnusable, &what, &problem))?);
+        let state = with_defaults(
+            state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &what, &problem))?,
+        );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::refine(&Value::Null, state);
         if diagnostics.has_errors() {
@@ -59,7 +60,7 @@ impl MemberResource {
         if let Some(service) = &given.adopted_from {
             as_it_is(&mut state, &member, service);
         }
-        Ok((state, member.object))
+        Ok((state, member.owning_object))
     }
 }
 
@@ -107,7 +108,7 @@ fn foreign_state(server: &str, cluster: Value, found: &ImportedMember) -> Value 
         version: found.version.clone(),
         binary: version.map_or(Value::Null, |version| binary(executable, &version)),
         data_dir: found.data_dir.clone(),
-        config: options(found.config.clone())
+        config: options(found.extra_options.clone())
     })
 }
 
@@ -166,8 +167,8 @@ fn member_state(server: &str, cluster: Value, found: &ImportedMember) -> Result<
 /// A cluster that was founded empty compacts without any option in `config`.
 fn without_defaults(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
-    if found.bootstrapped_empty_at.is_some() && COMPACTION.iter().all(is_default) {
-        all.retain(|given, _| COMPACTION.iter().all(|(option, _)| option != given));
+    if found.bootstrapped_empty_at.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
+        all.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));
     }
     all
 }

@@ -1,9 +1,9 @@
 //! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old member is still there.
 
 use super::quota::quota;
-use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::backend::etcd::member::join_preconditions;
-use crate::blocks::ownership::ordering::refuse_replacement;
+use crate::blocks::ownership::ordering::refuse_replacement_with_new_minor;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::joining::{JoinPreconditions, JoinRefusal, join_refusal};
 use crate::core::reconcile::session::Session;
@@ -41,14 +41,14 @@ impl MemberResource {
         }
         match join_refusal(&facts) {
             Some(refusal) => Some(explain(server, replaces, refusal)),
-            None if replaces => refuse_replacement(planned, &minors),
+            None if replaces => refuse_replacement_with_new_minor(planned, &minors),
             None => None,
         }
     }
 
     /// The room that the other members have, and their minor versions.
     async fn query_other_members(&self, planned: &Value) -> Option<(JoinPreconditions, Vec<u64>)> {
-        let Decoded {
+        let DecodedMember {
             mut member, topology, ..
         } = decoded(planned).ok()?;
         // A server that this plan changes may be another machine afterwards.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::warnings::Warning;
-use super::{Decoded, MemberResource};
-use crate::backend::etcd::member::leave::Leave;
+use super::{DecodedMember, MemberResource};
 use crate::backend::etcd::member::parts::revocations;
+use crate::backend::etcd::member::removal::MemberRemoval;
 use crate::config::distribution::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::warnings;
@@ -21,7 +21,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 impl MemberResource {
     pub(super) async fn leave(
         &self,
-        mut decoded: Decoded,
+        mut decoded: DecodedMember,
         (private, cluster_plan): (&PrivateState, ClusterPlan),
         timeout: Duration,
     ) -> Diagnostics {
@@ -51,7 +51,7 @@ impl MemberResource {
             };
             return Diagnostic::from(warning).into();
         }
-        let steps = Leave {
+        let steps = MemberRemoval {
             connections: &self.connections,
             member,
             topology: &decoded.topology,
@@ -70,7 +70,7 @@ impl MemberResource {
     }
 }
 
-fn removal_diagnostic(leave: &Leave<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
+fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
     let (member, data) = (leave.member, leave.layout.data_dir().to_string());
     let (name, cluster) = (&member.server, &member.cluster.name);
     match departed {
@@ -79,7 +79,7 @@ fn removal_diagnostic(leave: &Leave<'_>, departed: RemovalOutcome) -> Option<Dia
             Some(Diagnostic::from(Warning::ServerLeftBehind {
                 name,
                 was_last: is_still_listed,
-                to_revoke: revocations::listed(member),
+                to_revoke: revocations::revoke_all_snippet(member),
                 command: manual_cleanup::cleanup_command(leave.layout),
                 data,
                 error,

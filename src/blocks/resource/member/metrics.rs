@@ -43,7 +43,7 @@ pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option
         instance: name.as_str(),
         network: server.network.to_string()
     });
-    let targets = vec![metrics.address(server).to_string().into()];
+    let targets = vec![metrics.listen_address(server).to_string().into()];
     planned.set(MEMBER.scrape_target(), object!(SCRAPE_TARGET { targets, labels }));
     let taken = [
         (server.peer_port, "peers"),

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::etcd::member::Decoded;
+use crate::backend::etcd::member::DecodedMember;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -78,7 +78,7 @@ impl MemberResource {
     fn plan_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
         let mut said = Diagnostics::new();
         if lifetime::is_other(prior, planned)
-            && let Ok(Decoded { member, .. }) = decoded(prior)
+            && let Ok(DecodedMember { member, .. }) = decoded(prior)
             && let CaKeys {
                 peer: Some(_),
                 client: Some(_),
@@ -106,7 +106,7 @@ impl MemberResource {
     }
 }
 
-fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
+fn decoded(block: &Value) -> Result<DecodedMember, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
     let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut diagnostics);
@@ -121,7 +121,7 @@ fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
     let layout = plan::layout(block, topology.cluster_name())?;
     let version = Version::parse(&member.version)
         .map_err(|error| Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()))?;
-    Ok(Decoded {
+    Ok(DecodedMember {
         member,
         topology,
         layout,
@@ -190,7 +190,7 @@ impl Resource for MemberResource {
         let mut private = PrivateState::decode(&request.private);
         restarts::refine(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::announce(&request.prior, &planned));
-        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, private.encode());
+        let (private, twice) = MEMBERS.plan_create_or_keep(&self.connections, &request.prior, private.encode());
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
@@ -202,7 +202,7 @@ impl Resource for MemberResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, twice) = MEMBERS.goes(&self.connections, prior, &private).await;
+        let (private, twice) = MEMBERS.plan_delete(&self.connections, prior, &private).await;
         let token = prior.known(MEMBER.cluster().token());
         let server = prior.known(MEMBER.server());
         let lost = token

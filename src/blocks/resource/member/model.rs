@@ -2,7 +2,7 @@
 
 use super::warnings::version_warning;
 use super::{metrics, snapshots};
-use crate::backend::etcd::member::model::window;
+use crate::backend::etcd::member::model::parse_renewal_window;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -19,7 +19,7 @@ use crate::plugin::value::Value;
 
 /// How long before their end a block wants certificates issued again; `None` while that is not known.
 pub fn renew_before(block: &Value) -> Option<time::Duration> {
-    window(block.known(MEMBER.renew_before())?)
+    parse_renewal_window(block.known(MEMBER.renew_before())?)
 }
 
 pub fn schema() -> Schema {

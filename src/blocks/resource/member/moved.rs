@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::drift;
 use super::model::MemberModel;
-use crate::backend::etcd::member::moved::{Moved, dialled};
+use crate::backend::etcd::member::moved_peers::{AddressChanges, peer_endpoints};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::topology::Topology;
@@ -12,7 +12,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Compares with the state before: the addresses that the member dialled, and the servers.
-pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> Moved {
+pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> AddressChanges {
     let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
     let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
     let changed = |server: &str, name: Field<String>, now: Option<&str>| {
@@ -33,25 +33,26 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
         .split(',')
         .filter_map(|one| one.split_once('='))
         .collect();
-    let mut peers = dialled(&member.server, topology);
-    peers.retain(|name, _| {
+    let mut moved_peers = peer_endpoints(&member.server, topology);
+    moved_peers.retain(|name, _| {
         let host = |all: &BTreeMap<&str, &str>| Some(place(all.get(name.as_str())?)?.0.to_owned());
         // Behind a NAT whose address is the same as before, the machine that it leads to may be at another one. A port that changes is
         // no move: etcd learns of it by the member list.
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
-    let previous_ports = before.iter().filter_map(|(name, url)| {
+    let previous_peer_ports = before.iter().filter_map(|(name, url)| {
         let (server, port) = (member.cluster.servers.get(*name)?, place(url)?.1);
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
-    let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
+    let previous_peer_ports: BTreeMap<String, u16> = previous_peer_ports.collect();
     let public = member.server().and_then(|own| own.public_address.as_deref());
-    let itself = private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
-    Moved {
-        peers,
-        itself,
-        peer_url: previous_ports.contains_key(&member.server) || drift::lists_another_url(prior),
-        previous_ports,
+    let own_address_changed =
+        private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
+    AddressChanges {
+        moved_peers,
+        own_address_changed,
+        listed_peer_url_may_differ: previous_peer_ports.contains_key(&member.server) || drift::lists_another_url(prior),
+        previous_peer_ports,
     }
 }
 
@@ -124,13 +125,13 @@ mod tests {
             std::net::SocketAddr::from(([203, 0, 113, 9], 2380)).into(),
         )]);
         assert_eq!(
-            found.peers, expected,
+            found.moved_peers, expected,
             "not a1 itself, not a2 that stayed, not c1 that is new"
         );
-        assert!(!found.itself);
-        assert!(moved(&member("203.0.113.1"), &topology, &prior("203.0.113.8")).itself);
+        assert!(!found.own_address_changed);
+        assert!(moved(&member("203.0.113.1"), &topology, &prior("203.0.113.8")).own_address_changed);
         assert!(
-            moved(&member("203.0.113.1"), &topology, &Value::Null).is_nothing(),
+            moved(&member("203.0.113.1"), &topology, &Value::Null).is_empty(),
             "a new member"
         );
     }

@@ -2,9 +2,9 @@
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
-use super::{Decoded, MemberResource, READ};
+use super::{DecodedMember, MemberResource, READ};
 use crate::backend::etcd::member::member_resource_key;
-use crate::blocks::ownership::objects::Members;
+use crate::blocks::ownership::objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::object_id::TerraformObjectId;
@@ -12,13 +12,13 @@ use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Its members, for what concerns all kinds of them.
-pub(super) const MEMBERS: Members = Members {
-    block: "etcd_member",
-    cluster: CLUSTER.token(),
+pub(super) const MEMBERS: MemberResourceType = MemberResourceType {
+    type_name: "etcd_member",
+    cluster_id_field: CLUSTER.token(),
     resource_key: member_resource_key,
 };
 
-impl Decoded {
+impl DecodedMember {
     fn on_server(&self) -> Option<ClaimOnServer<'_>> {
         let (member, token) = (&self.member, self.member.cluster.token());
         Some(ClaimOnServer {
@@ -31,20 +31,20 @@ impl Decoded {
 }
 
 impl MemberResource {
-    pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
+    pub(super) async fn owner(&self, decoded: &DecodedMember, private: &PrivateState) -> Owner {
         match decoded.on_server() {
             Some(on_server) => on_server.owner(&self.connections, private).await,
             None => Owner::ThisObject,
         }
     }
 
-    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
+    pub(super) async fn belongs_to(&self, decoded: &DecodedMember) -> Option<TerraformObjectId> {
         decoded.on_server()?.recorded_owner(&self.connections).await
     }
 
     /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes
     /// does not have it.
-    pub(super) async fn forget(&self, Decoded { member, .. }: &Decoded) -> Diagnostics {
+    pub(super) async fn forget(&self, DecodedMember { member, .. }: &DecodedMember) -> Diagnostics {
         let Some(server) = member.server() else {
             return Diagnostics::new();
         };

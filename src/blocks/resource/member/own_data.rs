@@ -2,8 +2,8 @@
 
 use super::model::MemberModel;
 use super::warnings::Warning;
-use crate::backend::etcd::member::apply_context::Previous;
-use crate::backend::etcd::member::own_data::Accepted;
+use crate::backend::etcd::member::apply_context::PriorMember;
+use crate::backend::etcd::member::data_ownership::AcceptedData;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::ClusterAndMemberId;
@@ -11,17 +11,17 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> Previous {
+pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> PriorMember {
     // A cluster that was recovered is another one, with other IDs.
     if prior.known(MEMBER.cluster().token()) != Some(member_id.cluster.token()) {
-        return Previous::default();
+        return PriorMember::default();
     }
     let id = |name: Field<String>| u64::from_str_radix(prior.known(name)?, 16).ok();
     let ids = id(MEMBER.cluster_id()).zip(id(MEMBER.member_id()));
     let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member_id.server)).ok();
-    Previous {
+    PriorMember {
         ids: ids.map(|(cluster_id, member_id)| ClusterAndMemberId { cluster_id, member_id }),
-        server: server.filter(|before| {
+        server_at_old_address: server.filter(|before| {
             member_id
                 .server()
                 .is_some_and(|now| before.ssh_address() != now.ssh_address() || before.ssh != now.ssh)
@@ -29,8 +29,8 @@ pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> Previous {
     }
 }
 
-pub(super) fn unconfirmed(server: &str, accepted: Option<Accepted>) -> Diagnostics {
-    let unconfirmed = accepted.filter(|accepted| accepted.unconfirmed);
-    let warning = |Accepted { revision, .. }| Diagnostic::from(Warning::MemberDataUnconfirmed { server, revision });
+pub(super) fn unconfirmed(server: &str, accepted: Option<AcceptedData>) -> Diagnostics {
+    let unconfirmed = accepted.filter(|accepted| accepted.may_be_stale);
+    let warning = |AcceptedData { revision, .. }| Diagnostic::from(Warning::MemberDataUnconfirmed { server, revision });
     unconfirmed.map(warning).into_iter().collect()
 }

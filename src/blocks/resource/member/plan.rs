@@ -6,10 +6,10 @@ use super::model::{self, MemberModel};
 use super::refusals::{MemberBlockRefusal, version_change_error};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
-use crate::backend::etcd::member::Decoded;
+use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::model::default_data_dir;
-use crate::backend::etcd::member::parts::certificates::issued;
-use crate::backend::etcd::member::parts::configuration::configurations;
+use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuers;
+use crate::backend::etcd::member::parts::configuration::render_configs;
 use crate::config::model::service_state::ServiceState;
 use crate::config::model::{ca_checks, cluster, cluster_reference, server, server_change};
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
@@ -190,7 +190,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         return;
     };
     let topology = topology.clone();
-    match configurations(&Decoded {
+    match render_configs(&DecodedMember {
         member,
         topology,
         layout,
@@ -342,7 +342,7 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
         let version = Version::parse(&member.version).ok()?;
         // A member that was adopted has the hosts on its certificates at which the others dial it.
         let adopted = member.cluster.adopted_from.is_some();
-        (!adopted).then(|| issued(&member, &topology, &version).ok())?
+        (!adopted).then(|| leaf_requests_with_issuers(&member, &topology, &version).ok())?
     };
     let authorities = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
     authorities(prior) != authorities(planned)

@@ -1,13 +1,13 @@
 //! The checksum and origin of the program that a member is to run.
 
-use crate::backend::etcd::member::binary::Known;
-use crate::backend::etcd::member::binary::owner::Uploaded;
+use crate::backend::etcd::member::binary::ExpectedBinary;
+use crate::backend::etcd::member::binary::owner::UploadedBinaries;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Compares the prior state with the plan.
-pub(super) fn known(prior: &Value, planned: &Value) -> Known {
+pub(super) fn known(prior: &Value, planned: &Value) -> ExpectedBinary {
     let binary = planned.get(MEMBER.binary());
     let on_server = binary.known(BINARY.host_path()).is_some();
     let of_program = on_server || binary.known(BINARY.upload()).is_some();
@@ -18,9 +18,9 @@ pub(super) fn known(prior: &Value, planned: &Value) -> Known {
     let left = left.filter(|_| !on_server && same(MEMBER.version().untyped()) && same(MEMBER.binary().untyped()));
     let elsewhere =
         !prior.is_null() && same(MEMBER.version().untyped()) && !same(MEMBER.binary().untyped()) && !on_server;
-    let mut known = Known::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
+    let mut known = ExpectedBinary::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
     let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
-    known.uploaded = uploaded.map(|(version, local)| Uploaded::new(version, local));
+    known.previous_upload = uploaded.map(|(version, local)| UploadedBinaries::new(version, local));
     known
 }
 

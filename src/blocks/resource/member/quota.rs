@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::health_checks::MemberHealthChecks;
 use super::refusals::MemberBlockRefusal;
-use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
 use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
@@ -54,7 +54,7 @@ impl MemberResource {
 
     async fn lowered(&self, prior: &Value, planned: &Value, config: &Value) -> Option<MemberBlockRefusal<'static>> {
         let quota = quota(planned).filter(|after| quota(prior).is_some_and(|before| *after < before))?;
-        let Decoded { member, topology, .. } = &decoded(prior).ok()?;
+        let DecodedMember { member, topology, .. } = &decoded(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
         let authorities = member.cluster.certificate_authorities.as_ref();
         let etcd_client =
@@ -79,7 +79,7 @@ impl MemberResource {
     /// The warning about the alarms that are raised at the end of a change. `status`: the member's last answer, if the change asked for one.
     pub(super) async fn alarms_after(
         &self,
-        decoded: &Decoded,
+        decoded: &DecodedMember,
         etcd_client: &EtcdClient<'_>,
         status: Option<&Status>,
     ) -> Diagnostics {

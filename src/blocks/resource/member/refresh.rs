@@ -8,13 +8,13 @@ use super::health_checks::{MemberHealthChecks, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
 use super::{
-    Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state,
+    DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state,
 };
 use crate::ambient::clock;
-use crate::backend::etcd::member::drift::drift;
+use crate::backend::etcd::member::drift::detect_drift;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::{binary, copied};
+use crate::backend::etcd::member::{binary, copied_data};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
@@ -74,12 +74,12 @@ impl MemberResource {
                 );
             }
         };
-        let binary = binary::path(&decoded.member, &decoded.version);
+        let binary = binary::configured_location(&decoded.member, &decoded.version);
         let look = ObserveOptions {
-            binary: &binary,
-            files: true,
-            key: true,
-            callers: true,
+            binary_location: &binary,
+            checksum_files: true,
+            borrow_certificate: true,
+            check_incoming_peers: true,
             ..ObserveOptions::default()
         };
         let (seen, asked) = tokio::join!(
@@ -93,7 +93,7 @@ impl MemberResource {
         *private = std::mem::take(private).without_flag(PrivateFlag::ServerNotObserved);
         // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
         if drift::awaits_hand_over(&state)
-            && (seen.adopting || seen.token.is_some())
+            && (seen.adoption_is_unfinished || seen.cluster_token.is_some())
             && let Some(chosen) = seen
                 .configured_data_dir()
                 .filter(|chosen| chosen != decoded.layout.data_dir().as_str())
@@ -103,32 +103,32 @@ impl MemberResource {
             return Box::pin(self.refresh(state, private)).await;
         }
         // A create would found the cluster again with that permit.
-        let is_set_back =
-            private.has_flag(PrivateFlag::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
-        if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
+        let is_set_back = private.has_flag(PrivateFlag::HadQuorum)
+            && seen.bootstrap_permit_token.as_deref() == Some(decoded.member.cluster.token());
+        if seen.was_never_installed() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
             // The state is about to forget them.
-            let to_revoke = crate::backend::etcd::member::parts::revocations::listed(&decoded.member);
+            let to_revoke = crate::backend::etcd::member::parts::revocations::revoke_all_snippet(&decoded.member);
             let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
             return (Value::Null, warning.into_iter().collect());
         }
-        let other = is_superseded_by_newer_object(private.object_id.as_ref(), seen.object.as_ref());
+        let other = is_superseded_by_newer_object(private.object_id.as_ref(), seen.owning_object.as_ref());
         let without_wal =
             (seen.data == DataDirState::WalDeleted).then(|| MemberWarning::MemberWalDeleted { server }.into());
         let locked_out = seen
-            .closed
+            .inaccessible_path_message
             .iter()
-            .chain(&seen.other_owner)
+            .chain(&seen.wrong_owner_message)
             .map(|why| remote_text::to_single_line(why));
         let locked_out: Vec<Diagnostic> = locked_out
             .map(|why| Warning::MemberLockedOut { server, why }.into())
             .collect();
-        let reset = seen.reset_at_boot.clone();
-        let installation = seen.installation.clone();
+        let reset = seen.tmpfiles_lockout_rule.clone();
+        let installation = seen.other_installation.clone();
         let of_side_services = side_services::warnings(
             &decoded,
-            &seen.reconnect,
+            &seen.reconnect_service,
             seen.lacks_etcdctl,
-            seen.scheduled.unmounted.as_deref(),
+            seen.scheduled_snapshots.unmounted_mount_point.as_deref(),
         );
         let (mut state, mut diagnostics) = self.state_from_observation(state, &decoded, &host, seen, asked).await;
         diagnostics.extend(without_wal);
@@ -154,7 +154,7 @@ impl MemberResource {
     async fn state_from_observation(
         &self,
         mut state: Value,
-        decoded: &Decoded,
+        decoded: &DecodedMember,
         host: &Host,
         mut seen: ObservedMemberServer,
         asked: PreconnectedQuery,
@@ -162,7 +162,7 @@ impl MemberResource {
         state.set(MEMBER.configuration(), seen.configuration.clone());
         state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
         let service = match seen.service {
-            _ if seen.token.is_none() && seen.foreign_runs() => ServiceState::Running,
+            _ if seen.cluster_token.is_none() && seen.foreign_service_is_running() => ServiceState::Running,
             MemberServiceState::Running => ServiceState::Running,
             MemberServiceState::Stopped => ServiceState::Stopped,
             MemberServiceState::Failed => ServiceState::Failed,
@@ -189,19 +189,22 @@ impl MemberResource {
         let ended = ended(&seen);
         // An older provider's state has no checksum. Record one for the next refresh to compare with.
         if state.get(MEMBER.binary_sha256()).is_null() {
-            state.set(MEMBER.binary_sha256(), seen.binary_sum.clone());
+            state.set(MEMBER.binary_sha256(), seen.binary_checksum.clone());
         }
         // A stopped member reports the version that it ran last.
-        if let Some(last) = &seen.last {
+        if let Some(last) = &seen.last_run_version {
             state.set(MEMBER.running_version(), last.as_str());
         }
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
-        state.set(MEMBER.drift(), drift::value(drift(decoded, &seen, awaits_adoption)));
+        state.set(
+            MEMBER.drift(),
+            drift::value(detect_drift(decoded, &seen, awaits_adoption)),
+        );
         let etcd_client = EtcdClient::with_borrowed_certificate(
             &self.connections,
             &decoded.member.cluster,
             &decoded.topology,
-            seen.lent.take(),
+            seen.borrowed_certificate.take(),
         );
         let Some(etcd_client) = etcd_client else {
             return (state, Diagnostics::new());
@@ -221,16 +224,17 @@ impl MemberResource {
             if seen.data == DataDirState::MemberData && !awaits_adoption {
                 let survey = looked
                     .cluster_health_checks()
-                    .survey_after_election(&decoded.member.server, decoded.member.id())
+                    .survey_after_election(&decoded.member.server, decoded.member.adopted_member_id())
                     .await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
-                let removed =
-                    |list: &MemberList| list.own_id.is_none() || seen.data_id.is_some_and(|id| !list.contains_id(id));
+                let removed = |list: &MemberList| {
+                    list.own_id.is_none() || seen.member_id_in_data.is_some_and(|id| !list.contains_id(id))
+                };
                 if survey.as_ref().is_some_and(|survey| removed(&survey.member_list)) {
                     drift::note_removed(&mut state);
                 }
                 if let Some(damage) =
-                    copied::detect_copy_on_server(&decoded.member, &decoded.topology, &seen, survey.as_ref())
+                    copied_data::detect_copy_on_server(&decoded.member, &decoded.topology, &seen, survey.as_ref())
                 {
                     drift::note_damage(&mut state, &damage);
                     diagnostics.push(looked.damaged_data_warning(&damage).await);
@@ -267,7 +271,7 @@ impl MemberResource {
                 }
             }
             Settled::Responded(answer) => {
-                if seen.is_undialled && answer.status.has_leader() && !awaits_adoption {
+                if seen.has_no_incoming_peers && answer.status.has_leader() && !awaits_adoption {
                     let closed = looked
                         .cluster_health_checks()
                         .closed_peer_port_warning(&decoded.member.server, &answer.members)
@@ -284,14 +288,14 @@ impl MemberResource {
     /// Writes the status of a member that answers into the state.
     async fn record_member_response(
         state: &mut Value,
-        decoded: &Decoded,
+        decoded: &DecodedMember,
         looked: &MemberHealthChecks<'_>,
         answer: InitialResponses,
     ) -> Diagnostics {
         let (api, status) = (&answer.api, answer.status);
         let mut diagnostics = looked.warnings_for_status(api, &status).await;
         let cluster = &decoded.member.cluster;
-        let quota = decoded.member.quota();
+        let quota = decoded.member.quota_bytes();
         if let Some(size) = status
             .db_size
             .filter(|size| *size > quota / 5 * 4 && status.errors.is_empty())

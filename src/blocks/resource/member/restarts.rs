@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::warnings::Warning;
 use super::{decoded, drift, plan};
-use crate::backend::etcd::member::parts::planned_restarts;
+use crate::backend::etcd::member::parts::planned_restart_reasons;
 use crate::config::model::cluster_reference::REFERENCE;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_state::ServiceState;
@@ -33,7 +33,7 @@ impl Effect {
             return Self::Starts;
         }
         let [reasons_from_changes, reasons_from_drift] = match (decoded(prior), decoded(planned)) {
-            (Ok(before), Ok(after)) => planned_restarts(&before, &after),
+            (Ok(before), Ok(after)) => planned_restart_reasons(&before, &after),
             _ => [[RestartReason::Configuration].into(), BTreeSet::new()],
         };
         Self::Runs {
@@ -185,7 +185,7 @@ mod tests {
             .into_iter()
             .filter(|one| one.presence != Presence::Computed);
         let arguments: BTreeSet<&str> = arguments.map(|one| one.name).collect();
-        let of_none = &arguments - &parts::attributes();
+        let of_none = &arguments - &parts::all_source_attributes();
         assert_eq!(
             of_none,
             ATTRIBUTES_WITHOUT_EFFECT.into(),

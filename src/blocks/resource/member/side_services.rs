@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::warnings::Warning;
-use super::{Decoded, READ, download};
-use crate::backend::etcd::member::parts::leader_timer::{MissingTools, missing_tools};
+use super::{DecodedMember, READ, download};
+use crate::backend::etcd::member::parts::leader_timer::{MissingTimerTools, missing_tools};
 use crate::backend::etcd::member::parts::reconnect;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnect, unit_name};
@@ -15,13 +15,13 @@ use crate::plugin::value::Value;
 
 /// The warnings of a refresh or an apply. `unmounted` is the mount point for snapshots, if nothing is mounted there.
 pub(super) fn warnings(
-    decoded: &Decoded,
+    decoded: &DecodedMember,
     observed: &ObservedReconnect,
     lacks_etcdctl: bool,
     unmounted: Option<&str>,
 ) -> Diagnostics {
     let (member, server) = (&decoded.member, decoded.member.server.as_str());
-    let service = reconnect::desired(decoded);
+    let service = reconnect::desired_service(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
     let failure = service.failure(observed).filter(|_| member.tcp_retries2.is_none());
     let not_closed = failure.map(|failure| MemberWarning::SilentConnectionsNotClosed {
@@ -30,9 +30,9 @@ pub(super) fn warnings(
         failure,
         distribution: crate::config::distribution::Distribution::Etcd,
     });
-    let missing = MissingTools {
-        ss: observed.lacks_ss,
-        etcdctl: lacks_etcdctl,
+    let missing = MissingTimerTools {
+        lacks_ss: observed.lacks_ss,
+        lacks_etcdctl,
     };
     let of_timer = leader_timer_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
     let of_snapshots = unmounted.map(|point| Warning::SnapshotDiskNotMounted { server, point }.into());
@@ -63,11 +63,11 @@ pub(super) async fn check_leader_timer(
     let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
     let mut missing = missing_tools(&host, host_path).await.ok()?;
     if let Some(upload) = binary.known(BINARY.upload()).map(Path::new) {
-        missing.etcdctl = upload.exists() && !upload.join("etcdctl").exists();
+        missing.lacks_etcdctl = upload.exists() && !upload.join("etcdctl").exists();
     }
     leader_timer_warning(&server.name, missing)
 }
 
-fn leader_timer_warning(server: &str, missing: MissingTools) -> Option<Diagnostic> {
-    (missing.ss || missing.etcdctl).then(|| Warning::LeaderTimerToolsMissing { server, missing }.into())
+fn leader_timer_warning(server: &str, missing: MissingTimerTools) -> Option<Diagnostic> {
+    (missing.lacks_ss || missing.lacks_etcdctl).then(|| Warning::LeaderTimerToolsMissing { server, missing }.into())
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::backend::etcd::member::outcome::Up;
+use crate::backend::etcd::member::outcome::MemberOutcome;
 use crate::backend::etcd::member::parts::revocations;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::cluster::MEASURED;
@@ -16,12 +16,12 @@ use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &Up) -> Value {
+pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcome) -> Value {
     let mut state = planned;
     for (name, id) in [
         (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
         (MEMBER.cluster_id(), up.cluster_id.map(|id| id.to_string())),
-        (MEMBER.binary_sha256(), up.binary_sum.clone()),
+        (MEMBER.binary_sha256(), up.binary_checksum.clone()),
     ] {
         if state.get(name).is_unknown() {
             state.set(name, id);
@@ -31,7 +31,7 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &Up) -> Value
     ServiceState::Running.write_to(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
-        state.set(MEMBER.certificate_expiry(), expiry(&up.expiry));
+        state.set(MEMBER.certificate_expiry(), expiry(&up.certificate_expiry));
     }
     if state.get(MEMBER.certificate_serials()).is_unknown() {
         let none = up.certificates.is_empty();
@@ -77,7 +77,7 @@ pub(super) fn rfc3339(time: OffsetDateTime) -> String {
 pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
     Value::Map(
-        revocations::FILES
+        revocations::CERTIFICATE_FILE_STEMS
             .map(|(name, file)| (name.to_owned(), serial(file).into()))
             .into(),
     )

@@ -2,8 +2,8 @@
 
 use super::refusals::version_change_error;
 use super::warnings::Warning;
-use super::{Decoded, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
-use crate::backend::etcd::member::versions::{Examined, OldApi};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
+use crate::backend::etcd::member::versions::{V2ApiUsage, VersionInspector};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradePath;
 use crate::etcd::version::{MinorVersion, Version, VersionChange, VersionRefusal};
@@ -64,11 +64,16 @@ impl MemberResource {
     }
 
     /// `None` if the server does not answer.
-    async fn examine(&self, decoded: &Decoded, (from, to): (&Version, &Version), allowed: bool) -> Option<Diagnostics> {
+    async fn examine(
+        &self,
+        decoded: &DecodedMember,
+        (from, to): (&Version, &Version),
+        allowed: bool,
+    ) -> Option<Diagnostics> {
         if to > from && to.minor() > MinorVersion::V3_6 {
             return Some(Diagnostics::new());
         }
-        let Decoded {
+        let DecodedMember {
             member,
             topology,
             layout,
@@ -78,7 +83,7 @@ impl MemberResource {
         let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ)
             .await
             .ok();
-        let examined = Examined {
+        let examined = VersionInspector {
             etcd_client: etcd_client.as_ref(),
             host: &host,
             server: &member.server,
@@ -92,7 +97,10 @@ impl MemberResource {
         };
         let cluster = member.cluster.name.as_str();
         let said: Option<Diagnostic> = if to < from {
-            let versions = examined.versions(topology, Some(from.major_minor().1)).await.ok()?;
+            let versions = examined
+                .query_versions(topology, Some(from.major_minor().1))
+                .await
+                .ok()?;
             let way = |allowed| versions.downgrade_path(to.major_minor().1, allowed);
             let (from, to) = (from.clone(), to.clone());
             match (way(allowed), way(false)) {
@@ -103,10 +111,10 @@ impl MemberResource {
                 _ => None,
             }
         } else if to.minor() == MinorVersion::V3_6 {
-            match examined.old_api(false).await.ok()? {
-                OldApi::Keys => Some(version_change_error(&member.v2_refusal(layout))),
-                OldApi::Traces => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),
-                OldApi::Unused => None,
+            match examined.detect_v2_api_usage(false).await.ok()? {
+                V2ApiUsage::HasKeys => Some(version_change_error(&member.v2_data_refusal(layout))),
+                V2ApiUsage::TracesOnly => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),
+                V2ApiUsage::Unused => None,
             }
         } else {
             let api = etcd_client

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::parts::leader_timer::MissingTools;
+use crate::backend::etcd::member::parts::leader_timer::MissingTimerTools;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::HealthWarning;
 use crate::etcd::release::Arch;
@@ -35,7 +35,7 @@ pub(crate) enum Warning<'a> {
     },
     LeaderTimerToolsMissing {
         server: &'a str,
-        missing: MissingTools,
+        missing: MissingTimerTools,
     },
     CipherSuitesOnlyRsa {
         line: String,
@@ -194,9 +194,12 @@ impl From<Warning<'_>> for Diagnostic {
             ),
             Warning::LeaderTimerToolsMissing { server, missing } => {
                 let steps = [
-                    (missing.ss, "It lacks `ss`: install the package iproute2 or iproute. "),
                     (
-                        missing.etcdctl,
+                        missing.lacks_ss,
+                        "It lacks `ss`: install the package iproute2 or iproute. ",
+                    ),
+                    (
+                        missing.lacks_etcdctl,
                         "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
                     ),
                 ];

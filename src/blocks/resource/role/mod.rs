@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{AccessEntity, Claim};
-use crate::blocks::access::updating::{self, Cause};
-use crate::blocks::access::warnings::Warning;
+use crate::blocks::access::claims::{AccessEntity, EntityClaim};
+use crate::blocks::access::updating::{self, ApplyReason};
+use crate::blocks::access::warnings::AccessWarning;
 use crate::blocks::access::{
-    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
+    perform_calls, plan_destroy, plan_resource, refresh_response,
 };
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::access::ROLE;
@@ -39,8 +40,8 @@ impl RoleResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::from_block(&self.connections, state)?
-            .enter_to_refresh()
+        let api = TargetCluster::from_block(&self.connections, state)?
+            .connect_for_refresh()
             .await?;
         let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
         let (observed, private) = tokio::join!(
@@ -58,33 +59,34 @@ impl RoleResource {
         }))
     }
 
-    async fn make(api: &MemberApi, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+    async fn make(api: &MemberApi, request: &ApplyRequest, claim: &mut EntityClaim<'_>) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
-        claim.take(api, true).await?;
-        if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
+        claim.take_ownership(api, true).await?;
+        if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(());
         }
         let name = &name(planned);
         let observed = observe(api, name).await?;
         let wanted = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
-        let ours = !prior.is_null() || claim.is_inherited();
+        let ours = !prior.is_null() || claim.was_left_by_previous_owner();
         let mut calls = access::calls_to_reconcile_role(name, &wanted, observed.as_ref(), ours)?;
         let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
-        if !prior.is_null() && is_all_shown && !updating::has_other_data(prior, planned) {
+        if !prior.is_null() && is_all_shown && !updating::cluster_data_was_replaced(prior, planned) {
             // The plan did not show a permission that was granted after it.
             let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
             calls.retain(
                 |call| !matches!(call, access::AuthCall::RevokePermission(_, range) if !shown.contains_key(range)),
             );
         }
-        perform(api, calls, None).await
+        perform_calls(api, calls, None).await
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The role {}", name(&request.planned));
-        let work =
-            async |_: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| Self::make(api, &request, claim).await;
-        updating::apply(
+        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
+            Self::make(api, &request, claim).await
+        };
+        updating::create_or_update(
             &self.connections,
             (KIND, &what, ROLE.permissions().to_path()),
             &request,
@@ -94,29 +96,31 @@ impl RoleResource {
     }
 
     async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
+        let api = &TargetCluster::from_block(&self.connections, prior)?
+            .connect_for_delete()
+            .await?;
         let name = &name(prior);
         let thing = AccessEntity::from_block(KIND, prior);
-        if belongs_to_another(&self.connections, &thing, api, private).await? {
+        if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
         // etcd takes a role that is deleted from its users too.
-        if thing.is_replaced(private) {
+        if thing.is_being_replaced(private) {
             return Ok(thing.leave_to_successor(api).await?);
         }
         let there = observe(api, name).await?.is_some();
-        perform(
+        perform_calls(
             api,
-            access::calls_to_delete_role(name, there, is_enabled(api).await?)?,
+            access::calls_to_delete_role(name, there, is_auth_enabled(api).await?)?,
             None,
         )
         .await?;
-        Ok(thing.forget(api).await?)
+        Ok(thing.delete_owner_record(api).await?)
     }
 }
 
 async fn observe(api: &MemberApi, name: &str) -> Result<Option<Permissions>, AccessError> {
-    Ok(api.role_permissions(name, READ).await?)
+    Ok(api.role_permissions(name, REFRESH_TIMEOUT).await?)
 }
 
 fn name(block: &Value) -> String {
@@ -139,7 +143,7 @@ impl Resource for RoleResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity(Some("The name of the role."))
+        import::identity_attributes(Some("The name of the role."))
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -147,7 +151,7 @@ impl Resource for RoleResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, Some(ROLE.name())).await
+        import::import_resource(&self.connections, self.name(), &request, Some(ROLE.name())).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -157,7 +161,7 @@ impl Resource for RoleResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        plan(&self.connections, KIND, request)
+        plan_resource(&self.connections, KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
@@ -167,13 +171,13 @@ impl Resource for RoleResource {
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
         let what = format!("The role {}", name(&request.state));
-        let mut response = looked(&self.connections, &what, request, found).await;
+        let mut response = refresh_response(&self.connections, &what, request, found).await;
         if permissions::has_withheld(response.state.get(ROLE.permissions())) {
             let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
             let role = &name(&response.state);
             response
                 .diagnostics
-                .push(Warning::PermissionNotText { cluster, role }.into());
+                .push(AccessWarning::UnrepresentablePermission { cluster, role }.into());
         }
         response
     }
@@ -189,6 +193,6 @@ impl Resource for RoleResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_role(&request.prior, &request.private).await;
         let what = format!("The role {}", name(&request.prior));
-        deleted(&self.connections, (KIND, &what), request, outcome).await
+        delete_response(&self.connections, (KIND, &what), request, outcome).await
     }
 }

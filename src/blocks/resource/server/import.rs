@@ -1,7 +1,7 @@
 //! Import of a server: its arguments, and what the machine says.
 
 use super::ServerResource;
-use crate::blocks::import::{given, refused};
+use crate::blocks::import::{import_error, import_id};
 use crate::config::schema::server::SERVER;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
@@ -27,7 +27,7 @@ pub(super) fn identity() -> Vec<Attribute> {
 
 impl ServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
-        let found = match given::server(request) {
+        let found = match import_id::parse_server_import(request) {
             Ok(given) => self.read_state_from_machine(given).await,
             Err(diagnostics) => Err(diagnostics),
         };
@@ -35,7 +35,7 @@ impl ServerResource {
     }
 
     async fn read_state_from_machine(&self, mut given: Value) -> Result<Value, Diagnostics> {
-        let server = from_value(&given).map_err(|error| refused("etcd_server", &error.to_string()))?;
+        let server = from_value(&given).map_err(|error| import_error("etcd_server", &error.to_string()))?;
         let observed = self.observe(&server, None).await?;
         given.set(SERVER.machine_revision(), observed.facts.machine_identity.as_str());
         Ok(observed.into_state(given, &server))

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::objects::{AccessEntity, Claim};
-use crate::blocks::access::updating::{self, Cause, has_other_data};
+use crate::blocks::access::claims::{AccessEntity, EntityClaim};
+use crate::blocks::access::updating::{self, ApplyReason, cluster_data_was_replaced};
 use crate::blocks::access::{
-    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
+    perform_calls, plan_destroy, plan_resource, refresh_response,
 };
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::PrivateState;
@@ -40,12 +41,12 @@ impl UserResource {
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::from_block(&self.connections, state)?
-            .enter_to_refresh()
+        let api = TargetCluster::from_block(&self.connections, state)?
+            .connect_for_refresh()
             .await?;
         let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
         let (observed, private) = tokio::try_join!(
-            api.user_roles(&name, READ),
+            api.user_roles(&name, REFRESH_TIMEOUT),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         Ok(observed.map(|observed| {
@@ -58,17 +59,17 @@ impl UserResource {
     }
 
     async fn make(
-        cluster: &Cluster<'_>,
+        cluster: &TargetCluster<'_>,
         api: &MemberApi,
         request: &ApplyRequest,
-        claim: &mut Claim<'_>,
+        claim: &mut EntityClaim<'_>,
     ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
-        claim.take(api, true).await?;
-        if Cause::from_plan(prior, planned, &request.private) == Cause::Claim {
+        claim.take_ownership(api, true).await?;
+        if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(());
         }
-        let observed = api.user_roles(&name(planned), READ).await?;
+        let observed = api.user_roles(&name(planned), REFRESH_TIMEOUT).await?;
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
         let updates = !prior.is_null();
@@ -78,55 +79,57 @@ impl UserResource {
             has_password: password.is_some(),
             password_changed: version(prior) != version(planned),
             password_may_be_stale: if updates {
-                has_other_data(prior, planned)
+                cluster_data_was_replaced(prior, planned)
             } else {
                 claim.is_from_snapshot()
             },
         };
-        let ours = updates || claim.is_inherited();
+        let ours = updates || claim.was_left_by_previous_owner();
         // Users of earlier releases have no note in etcd. A replacement or a restore may meet one.
         let may_lack_note = PrivateState::decode(&request.private).object_id.is_some()
             || !planned.get(USER.cluster().restored()).is_null();
         match observed {
-            None => claim.keep_note(),
-            Some(_) if claim.is_first() && !may_lack_note => access::check_user_takeover(wanted)?,
+            None => claim.keep_record_on_failure(),
+            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_user_takeover(wanted)?,
             Some(_) => {}
         }
-        let mut calls = access::calls_to_reconcile_user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        let mut calls = access::calls_to_reconcile_user(wanted, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
         if updates && !wanted.password_may_be_stale {
             // The plan did not show a role that was granted after it.
             calls.retain(|call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !shows_role(prior, role)));
         }
-        cluster.check_passwords(api, &calls).await?;
-        perform(api, calls, password.as_ref()).await
+        cluster.refuse_password_if_mixed_versions(api, &calls).await?;
+        perform_calls(api, calls, password.as_ref()).await
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The user {}", name(&request.planned));
-        let work = async |cluster: &Cluster<'_>, api: &MemberApi, claim: &mut Claim<'_>| {
+        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
             Self::make(cluster, api, &request, claim).await
         };
-        updating::apply(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
+        updating::create_or_update(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
     }
 
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::from_block(&self.connections, prior)?.enter_to_delete().await?;
+        let api = &TargetCluster::from_block(&self.connections, prior)?
+            .connect_for_delete()
+            .await?;
         let name = &name(prior);
         let thing = AccessEntity::from_block(KIND, prior);
-        if belongs_to_another(&self.connections, &thing, api, private).await? {
+        if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
-        if thing.is_replaced(private) {
+        if thing.is_being_replaced(private) {
             return Ok(thing.leave_to_successor(api).await?);
         }
-        let there = api.user_roles(name, READ).await?.is_some();
-        perform(
+        let there = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
+        perform_calls(
             api,
-            access::calls_to_delete_user(name, there, is_enabled(api).await?)?,
+            access::calls_to_delete_user(name, there, is_auth_enabled(api).await?)?,
             None,
         )
         .await?;
-        Ok(thing.forget(api).await?)
+        Ok(thing.delete_owner_record(api).await?)
     }
 }
 
@@ -164,7 +167,7 @@ impl Resource for UserResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity(Some("The name of the user."))
+        import::identity_attributes(Some("The name of the user."))
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -172,7 +175,7 @@ impl Resource for UserResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, Some(USER.name())).await
+        import::import_resource(&self.connections, self.name(), &request, Some(USER.name())).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -194,7 +197,7 @@ impl Resource for UserResource {
         let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
         // etcd gives no password to a user that was made without one, and takes none away.
         let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
-        let mut response = plan(&self.connections, KIND, request);
+        let mut response = plan_resource(&self.connections, KIND, request);
         if other {
             response.requires_replace.push(USER.password_wo_version().to_path());
         }
@@ -208,7 +211,7 @@ impl Resource for UserResource {
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
         let what = format!("The user {}", name(&request.state));
-        looked(&self.connections, &what, request, found).await
+        refresh_response(&self.connections, &what, request, found).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -222,6 +225,6 @@ impl Resource for UserResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_user(&request.prior, &request.private).await;
         let what = format!("The user {}", name(&request.prior));
-        deleted(&self.connections, (KIND, &what), request, outcome).await
+        delete_response(&self.connections, (KIND, &what), request, outcome).await
     }
 }

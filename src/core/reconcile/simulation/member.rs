@@ -371,7 +371,7 @@ impl Backend for SimulatedMember<'_> {
         self.readable_log_header(seen).map(|log| log.member_id.into())
     }
 
-    /// `backend/etcd/member/copied.rs`.
+    /// `backend/etcd/member/copied_data.rs`.
     fn detect_copied_data(&self, seen: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
         let (server, own) = (server_name(self.plan.server), self.readable_log_header(seen));
         let Some(survey) = survey else {

@@ -7,7 +7,7 @@ use crate::core::membership::preflight::{BulkTransfer, parse_probe_results};
 use crate::core::topology::DialResult;
 use crate::host::{ANSWERS, PRIVILEGE_FUNCTIONS, test_shells};
 
-fn pair(to: &str, outcome: DialOutcome) -> DialedPair {
+fn dialed_pair(to: &str, outcome: DialOutcome) -> DialedPair {
     DialedPair {
         from: "a1".to_owned(),
         to: to.to_owned(),
@@ -20,8 +20,8 @@ fn pair(to: &str, outcome: DialOutcome) -> DialedPair {
     }
 }
 
-fn probed(said: &str, to: &str) -> DialOutcome {
-    let mut pair = pair(to, DialOutcome::NotTested(String::new()));
+fn outcome_from_output(said: &str, to: &str) -> DialOutcome {
+    let mut pair = dialed_pair(to, DialOutcome::NotTested(String::new()));
     network::record_dial_outcome(
         &mut pair,
         &Output::from_reported_lines(said),
@@ -34,7 +34,7 @@ fn probed(said: &str, to: &str) -> DialOutcome {
 
 #[test]
 fn a_failed_probe_has_a_reason() {
-    let closed = |exit: &str| match probed(&format!("probe[]=b1 code {exit}\n"), "b1") {
+    let closed = |exit: &str| match outcome_from_output(&format!("probe[]=b1 code {exit}\n"), "b1") {
         DialOutcome::PortClosed(why) => why,
         other => panic!("{other:?}"),
     };
@@ -43,7 +43,7 @@ fn a_failed_probe_has_a_reason() {
 }
 
 #[test]
-fn disks_are_measured_in_every_shell_and_nothing_is_left() {
+fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("not/there/yet");
     // Another user's: root measures none of its own below /tmp, where everybody can write.
@@ -165,7 +165,7 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
         .output()
         .expect("the shell runs");
     let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    let outcome = |to: &str| probed(&said, to);
+    let outcome = |to: &str| outcome_from_output(&said, to);
     for to in ["b1", "g1"] {
         let DialOutcome::Open(trip) = outcome(to) else {
             panic!("{said}");
@@ -213,10 +213,10 @@ fn a_probe_reads_only_its_own_socket() {
 }
 
 #[test]
-fn a_member_that_is_being_restarted_is_no_closed_port() {
+fn a_restarting_member_is_not_reported_as_a_closed_port() {
     let plain = |dialled: DialResult, machine: Option<&str>| {
-        let mut pair = pair("b1", DialOutcome::UnknownServiceResponded);
-        let attempt = Some(reading::attempt(&dialled));
+        let mut pair = dialed_pair("b1", DialOutcome::UnknownServiceResponded);
+        let attempt = Some(output_parsing::to_connect_attempt(&dialled));
         network::record_dial_outcome(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
         pair.outcome
     };

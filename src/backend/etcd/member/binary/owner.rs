@@ -1,45 +1,48 @@
 //! Tells the provider's programs from the user's, which may be in the same folder. Only the provider's are ever replaced or deleted.
 
-use super::{BinaryError, local_files};
+use super::{BinaryError, local_binaries};
 use crate::backend::etcd::member::model::{BinaryModel, MemberModel};
 use crate::etcd::layout::ServerPath;
 use crate::fleet::scripts::BINARIES_FUNCTIONS;
 use crate::host::shell::quote;
 use crate::host::{Fragment, Host, Script};
 
-const NOT_OURS: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES_FUNCTIONS]);
+const FIND_USER_FILES_SCRIPT: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES_FUNCTIONS]);
 
 /// The programs that a member's state says were uploaded.
 #[derive(Clone, Debug)]
-pub(crate) struct Uploaded {
+pub(crate) struct UploadedBinaries {
     version: String,
-    names: Vec<&'static str>,
+    file_names: Vec<&'static str>,
 }
 
-impl Uploaded {
+impl UploadedBinaries {
     /// `local` is the member's `binary.upload`. If that is gone, only etcd itself is known to have come from there.
     pub(crate) fn new(version: &str, local: &str) -> Self {
-        let names = local_files(local).map(|files| files.into_iter().map(|(_, name)| name).collect());
+        let names = local_binaries(local).map(|files| files.into_iter().map(|(_, name)| name).collect());
         Self {
             version: version.to_owned(),
-            names: names.unwrap_or_else(|_| vec!["etcd"]),
+            file_names: names.unwrap_or_else(|_| vec!["etcd"]),
         }
     }
 
-    fn note(&self, script: Script, cluster: &str) -> Script {
+    fn add_marker_steps(&self, script: Script, cluster: &str) -> Script {
         let (unit, version) = (quote(&format!("etcd-{cluster}.service")), quote(&self.version));
-        script.line(format!("note_earlier_upload {unit} {version} {}", self.names.join(" ")))
+        script.line(format!(
+            "note_earlier_upload {unit} {version} {}",
+            self.file_names.join(" ")
+        ))
     }
 }
 
 /// Brings the marks up to date, before the member's unit is changed or removed. The script needs [`FUNCTIONS`].
-pub(in crate::backend::etcd::member) fn note(
+pub(in crate::backend::etcd::member) fn add_ownership_marker_steps(
     mut script: Script,
     member: &MemberModel,
-    before: Option<&Uploaded>,
+    before: Option<&UploadedBinaries>,
 ) -> Script {
     if let Some(before) = before {
-        script = before.note(script, &member.cluster.name);
+        script = before.add_marker_steps(script, &member.cluster.name);
     }
     match member.binary.as_ref().and_then(|binary| binary.host_path.as_ref()) {
         Some(path) => script.line(format!("disown_binaries {}", quote(path))),
@@ -48,23 +51,25 @@ pub(in crate::backend::etcd::member) fn note(
 }
 
 /// The same for a member that leaves: its model is its state.
-pub(in crate::backend::etcd::member) fn note_before_leaving(script: Script, member: &MemberModel) -> Script {
+pub(in crate::backend::etcd::member) fn add_markers_before_removal(script: Script, member: &MemberModel) -> Script {
     let Some(BinaryModel { upload, .. }) = &member.binary else {
         return script;
     };
-    let before = upload.as_ref().map(|local| Uploaded::new(&member.version, local));
-    note(script, member, before.as_ref())
+    let before = upload
+        .as_ref()
+        .map(|local| UploadedBinaries::new(&member.version, local));
+    add_ownership_marker_steps(script, member, before.as_ref())
 }
 
 /// Refuses to bring programs to a folder where that would destroy a file of the user's. `uploads` has the name and checksum of each program that is
 /// to be uploaded. Without any, an archive replaces the whole folder.
 ///
 /// # Errors
-/// [`BinaryError::NotOurs`], or if the script fails.
-pub(super) async fn check_replaceable(
+/// [`BinaryError::WouldOverwriteUserFile`], or if the script fails.
+pub(super) async fn check_no_user_file_is_replaced(
     host: &Host,
     member: &MemberModel,
-    before: Option<&Uploaded>,
+    before: Option<&UploadedBinaries>,
     folder: &ServerPath,
     uploads: &[(&str, &str)],
 ) -> Result<(), BinaryError> {
@@ -73,13 +78,13 @@ pub(super) async fn check_replaceable(
         .set("folder", folder.as_str())
         .set("uploads", uploads.join(" "))
         .include(BINARIES_FUNCTIONS);
-    let script = note(script, member, before).include(NOT_OURS);
+    let script = add_ownership_marker_steps(script, member, before).include(FIND_USER_FILES_SCRIPT);
     match host.run_checked(&script).await?.value("not-ours") {
         None => Ok(()),
-        Some(name) => Err(BinaryError::NotOurs {
+        Some(name) => Err(BinaryError::WouldOverwriteUserFile {
             server: member.server.clone(),
-            folder: folder.to_string(),
-            name: crate::host::remote_text::sanitize_name(name),
+            dir: folder.to_string(),
+            file_name: crate::host::remote_text::sanitize_name(name),
         }),
     }
 }

@@ -5,7 +5,7 @@ use crate::etcd::version::Version;
 use crate::host::{Host, RunError, Script};
 
 /// The programs that the server needs for this version, and lacks. `created`: the member, if the apply creates or replaces it.
-pub(crate) async fn missing(
+pub(crate) async fn missing_download_tools(
     host: &Host,
     version: &Version,
     created: Option<&Layout>,

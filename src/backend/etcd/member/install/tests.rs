@@ -9,44 +9,44 @@ use std::time::{Duration, Instant};
 use crate::etcd::{binary, restore};
 use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
-const OTHER_USER: Option<u32> = Some(65534);
+const UNPRIVILEGED_UID: Option<u32> = Some(65534);
 
 /// A data directory of another user's, below a folder of root's that everybody may pass through.
-struct Taken {
-    folder: tempfile::TempDir,
+struct UserOwnedDataDir {
+    temp_dir: tempfile::TempDir,
 }
 
-impl Taken {
+impl UserOwnedDataDir {
     fn new() -> Option<Self> {
         if !etcd_lab::needs::root() {
             return None;
         }
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("set");
-        let taken = Self { folder };
-        fs::create_dir_all(taken.data().join("member/wal")).expect("made");
+        let temp_dir = tempfile::tempdir().expect("a folder");
+        fs::set_permissions(temp_dir.path(), fs::Permissions::from_mode(0o755)).expect("set");
+        let taken = Self { temp_dir };
+        fs::create_dir_all(taken.data_dir().join("member/wal")).expect("made");
         for below in ["", "member", "member/wal"] {
-            chown(taken.data().join(below), OTHER_USER, OTHER_USER).expect("root may");
+            chown(taken.data_dir().join(below), UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
         }
         Some(taken)
     }
 
-    fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+    fn data_dir(&self) -> PathBuf {
+        self.temp_dir.path().join("data")
     }
 
-    fn program(&self, name: &str, body: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+    fn write_executable(&self, name: &str, body: &str) -> PathBuf {
+        let path = self.temp_dir.path().join(name);
         fs::write(&path, format!("#!/bin/sh\n{body}\n")).expect("written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("set");
         path
     }
 
-    fn run(&self, given: &str, script: &str) -> Output {
-        let data = self.data();
+    fn run_script(&self, given: &str, script: &str) -> Output {
+        let data = self.data_dir();
         let text = format!(
             "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
-            self.folder.path().display(),
+            self.temp_dir.path().display(),
             data.display(),
             binary::BINARY_VERSION_FUNCTIONS
         );
@@ -60,9 +60,9 @@ fn stdout_text(output: &Output) -> String {
 }
 
 #[test]
-fn the_log_is_read_without_links_and_pipes() {
-    let Some(taken) = Taken::new() else { return };
-    let wal = taken.data().join("member/wal");
+fn reading_the_wal_follows_no_symlink_and_opens_no_pipe() {
+    let Some(taken) = UserOwnedDataDir::new() else { return };
+    let wal = taken.data_dir().join("member/wal");
     symlink("/dev/zero", wal.join("x.wal")).expect("made");
     assert!(
         Command::new("mkfifo")
@@ -72,81 +72,91 @@ fn the_log_is_read_without_links_and_pipes() {
             .success()
     );
     // Only root may read it.
-    let secret = taken.folder.path().join("secret");
+    let secret = taken.temp_dir.path().join("secret");
     fs::write(&secret, "/0/members/").expect("written");
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("set");
     symlink(&secret, wal.join("z.wal")).expect("made");
     fs::hard_link(&secret, wal.join("w.wal")).expect("made");
     let began = Instant::now();
     let script = include_str!("../old_entries.sh");
-    let ran = taken.run("", script);
+    let ran = taken.run_script("", script);
     assert!(ran.status.success(), "{ran:?}");
     assert_eq!(stdout_text(&ran), "");
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     fs::write(wal.join("a.wal"), "..../0/members/8e9e05c52164694d").expect("written");
-    chown(wal.join("a.wal"), OTHER_USER, OTHER_USER).expect("root may");
-    assert_eq!(stdout_text(&taken.run("", script)), "old-entries=yes\n");
+    chown(wal.join("a.wal"), UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
+    assert_eq!(stdout_text(&taken.run_script("", script)), "old-entries=yes\n");
 }
 
-const GIVEN: &str = "name=a1 peer_url=https://a1:2380 initial_cluster=a1=https://a1:2380 token=the-token bump=";
+const RESTORE_VARIABLES: &str =
+    "name=a1 peer_url=https://a1:2380 initial_cluster=a1=https://a1:2380 token=the-token bump=";
 
 /// The tool is the attacker's, or the folder is swapped while it works: the token goes where that user may write, and nowhere else.
 #[test]
-fn the_token_is_written_through_no_swapped_folder() {
-    let Some(taken) = Taken::new() else { return };
-    let roots = taken.folder.path().join("roots");
+fn root_writes_no_token_through_a_swapped_directory() {
+    let Some(taken) = UserOwnedDataDir::new() else { return };
+    let roots = taken.temp_dir.path().join("roots");
     fs::create_dir(&roots).expect("made");
-    let snapshot = taken.folder.path().join("snapshot.db");
+    let snapshot = taken.temp_dir.path().join("snapshot.db");
     fs::write(&snapshot, "").expect("written");
     let swap = format!(
         "mkdir -p {0}/restoring; ln -s {1} {0}/restoring/member; id -u >{0}/ran",
-        taken.data().display(),
+        taken.data_dir().display(),
         roots.display()
     );
-    let tool = taken.program("etcdutl", &swap);
-    let given = format!("{GIVEN} tool={}", tool.display());
+    let tool = taken.write_executable("etcdutl", &swap);
+    let given = format!("{RESTORE_VARIABLES} tool={}", tool.display());
     let script = format!("{}restore_data {}", restore::RESTORE_DATA_FUNCTION, snapshot.display());
-    let ran = taken.run(&given, &script);
+    let ran = taken.run_script(&given, &script);
     assert!(!ran.status.success(), "{ran:?}");
     assert_eq!(
         fs::read_dir(&roots).expect("readable").count(),
         0,
         "root wrote through the link"
     );
-    assert_eq!(fs::read_to_string(taken.data().join("ran")).expect("it ran"), "65534\n");
+    assert_eq!(
+        fs::read_to_string(taken.data_dir().join("ran")).expect("it ran"),
+        "65534\n"
+    );
 }
 
 /// A folder, or a link to one, is already where the data is to go.
 #[test]
-fn data_is_put_in_its_place_or_nowhere() {
-    let Some(taken) = Taken::new() else { return };
-    let (data, roots) = (taken.data(), taken.folder.path().join("roots"));
+fn restored_data_is_moved_only_to_its_exact_path() {
+    let Some(taken) = UserOwnedDataDir::new() else { return };
+    let (data, roots) = (taken.data_dir(), taken.temp_dir.path().join("roots"));
     fs::create_dir(&roots).expect("made");
     fs::remove_dir_all(data.join("member")).expect("removed");
     fs::create_dir_all(data.join("restoring/member")).expect("made");
-    let own = |path: &Path| lchown(path, OTHER_USER, OTHER_USER).expect("root may");
+    let own = |path: &Path| lchown(path, UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
     own(&data.join("restoring"));
     own(&data.join("restoring/member"));
     symlink(&roots, data.join("member")).expect("made");
-    let ran = taken.run(GIVEN, &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION));
+    let ran = taken.run_script(
+        RESTORE_VARIABLES,
+        &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
+    );
     assert!(!ran.status.success(), "{ran:?}");
     assert_eq!(fs::read_dir(&roots).expect("readable").count(), 0);
     fs::remove_file(data.join("member")).expect("removed");
-    let ran = taken.run(GIVEN, &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION));
+    let ran = taken.run_script(
+        RESTORE_VARIABLES,
+        &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
+    );
     assert!(ran.status.success(), "{ran:?}");
     assert!(data.join("member").is_dir() && !data.join("restoring").exists());
 }
 
 #[test]
-fn data_put_aside_is_roots_and_no_link_is_followed() {
-    let Some(taken) = Taken::new() else { return };
-    let data = taken.data();
-    let others = taken.folder.path().join("others");
+fn moved_aside_data_belongs_to_root_and_no_symlink_is_followed() {
+    let Some(taken) = UserOwnedDataDir::new() else { return };
+    let data = taken.data_dir();
+    let others = taken.temp_dir.path().join("others");
     fs::write(&others, "").expect("written");
     chown(&others, Some(1), Some(1)).expect("root may");
     symlink(&others, data.join("member/link")).expect("made");
-    let aside = taken.folder.path().join("data.removed");
-    let ran = taken.run("", &format!("put_aside \"$data\" nobody {}", aside.display()));
+    let aside = taken.temp_dir.path().join("data.removed");
+    let ran = taken.run_script("", &format!("put_aside \"$data\" nobody {}", aside.display()));
     assert!(ran.status.success(), "{ran:?}");
     use std::os::unix::fs::MetadataExt as _;
     let owner = |path: &Path| fs::symlink_metadata(path).expect("there").uid();

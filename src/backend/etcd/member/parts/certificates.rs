@@ -2,11 +2,11 @@
 
 use time::{Duration, OffsetDateTime};
 
-use super::Removal;
-use super::{Differences, OnServer, Part};
+use super::RemovalCommand;
+use super::{MemberPart, PartContext, PartDifferences};
 use crate::ambient::clock;
-use crate::backend::etcd::member::Decoded;
-use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
+use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::CertificateFiles;
@@ -26,10 +26,10 @@ use crate::etcd::certificates::{
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
 
-pub(super) struct Certificates;
+pub(super) struct CertificatesPart;
 
-impl Part for Certificates {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for CertificatesPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![
             MEMBER.cluster().as_str(),
             MEMBER.renew_before().as_str(),
@@ -38,37 +38,37 @@ impl Part for Certificates {
         ]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
         let keys = names.iter().take(4).map(|name| format!("{name}.key"));
         let files = names.iter().map(|name| format!("{name}.crt")).chain(keys);
-        files.map(|file| pki(layout, &file)).collect()
+        files.map(|file| pki_path(layout, &file)).collect()
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences {
-            drift: drift(on.decoded, on.observed),
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        Ok(PartDifferences {
+            drift: detect_certificate_drift(on.decoded, on.observed),
             files: on
-                .apply
+                .apply_inputs
                 .map(|apply| apply.certificates.files.clone())
                 .unwrap_or_default(),
-            ..Differences::default()
+            ..PartDifferences::default()
         })
     }
 
     /// etcd reads its own certificates at each handshake, but those of the CAs only when it starts.
-    fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
-        (kind == Kind::CertificateDiffers).then_some(RestartReason::TrustedCas)
+    fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
+        (kind == DriftKind::CaCertificateDiffers).then_some(RestartReason::TrustedCas)
     }
 
-    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
         let [before, after] =
             [before, after].map(|one| one.member.cluster.certificate_authorities.as_ref().map(ca_files));
         (before != after).then_some(RestartReason::TrustedCas)
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::AfterData(r#"delete_trees "$etc/pki""#))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval(r#"delete_trees "$etc/pki""#))
     }
 }
 
@@ -76,13 +76,13 @@ impl Part for Certificates {
 ///
 /// # Errors
 /// If one has to be issued and the authority's key is not there.
-pub(in crate::backend::etcd::member) fn issue(
-    decoded: &Decoded,
+pub(in crate::backend::etcd::member) fn issue_certificates(
+    decoded: &DecodedMember,
     keys: &CaKeys,
     seen: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, DesiredFilesError> {
-    let Decoded {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -99,11 +99,11 @@ pub(in crate::backend::etcd::member) fn issue(
         certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
         certificates
             .files
-            .push(secret(layout, &format!("{file}.crt"), certificate));
+            .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
-    for leaf in leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.attribute_key, leaf.file, leaf.issuing_ca(authorities));
-        let ca = || match leaf.is_for_clients() {
+    for leaf in desired_leaves(member, topology, version, hosts)? {
+        let (kind, file, authority) = (leaf.attribute_key, leaf.file_stem, leaf.issuing_ca(authorities));
+        let ca = || match leaf.uses_client_ca() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
         };
@@ -120,29 +120,33 @@ pub(in crate::backend::etcd::member) fn issue(
         // Without the old key, a rotation's first step leaves the renewal to its second.
         let window = match authority.trusted_pem() != authority.certificate && ca().is_err() {
             true => Duration::ZERO,
-            false => member.renew_before(),
+            false => member.renewal_window(),
         };
-        if let Ok(end) = leaf.good(layout, authority, seen, now, window)?
+        if let Ok(end) = leaf.expiry_or_drift(layout, authority, seen, now, window)?
             && !lasts_otherwise()
         {
-            certificates.expiry.insert(kind, end);
+            certificates.expiry_by_kind.insert(kind, end);
             let there = seen.certificates.get(file).cloned();
-            certificates.leaves.extend(there.map(|pem| (file.to_owned(), pem)));
+            certificates.leaf_pems.extend(there.map(|pem| (file.to_owned(), pem)));
             continue;
         }
         let issued = ca()?.issue(&leaf.request, now)?;
         let ended = seen.certificates.get(file).and_then(|pem| parse(pem).ok());
         let ended = ended.is_some_and(|there| there.not_after <= now);
-        certificates.expiry.insert(kind, parse(&issued.cert_pem)?.not_after);
-        certificates.leaves.insert(file.to_owned(), issued.cert_pem.clone());
+        certificates
+            .expiry_by_kind
+            .insert(kind, parse(&issued.cert_pem)?.not_after);
+        certificates.leaf_pems.insert(file.to_owned(), issued.cert_pem.clone());
         // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
         // in that moment is tried again.
         for (ending, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
             let file = DesiredFile {
                 mode: leaf.mode,
-                ..secret(layout, &format!("{file}.{ending}"), contents)
+                ..pki_file(layout, &format!("{file}.{ending}"), contents)
             };
-            certificates.expired.extend(ended.then(|| file.clone()));
+            certificates
+                .replacements_for_expired
+                .extend(ended.then(|| file.clone()));
             certificates.files.push(file);
         }
     }
@@ -150,8 +154,8 @@ pub(in crate::backend::etcd::member) fn issue(
 }
 
 /// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
-fn drift(decoded: &Decoded, seen: &ObservedMemberServer) -> Drift {
-    let Decoded {
+fn detect_certificate_drift(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Drift {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -159,7 +163,7 @@ fn drift(decoded: &Decoded, seen: &ObservedMemberServer) -> Drift {
     } = decoded;
     let (Some(authorities), Ok(leaves)) = (
         &member.cluster.certificate_authorities,
-        leaves(member, topology, version, &[]),
+        desired_leaves(member, topology, version, &[]),
     ) else {
         return Drift::default();
     };
@@ -167,16 +171,17 @@ fn drift(decoded: &Decoded, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for (file, certificate) in ca_files(authorities) {
         let kind = match seen.certificates.get(file) {
-            None => Kind::CertificateMissing,
-            Some(before) if before.as_str() != certificate => Kind::CertificateDiffers,
+            None => DriftKind::CertificateMissing,
+            Some(before) if before.as_str() != certificate => DriftKind::CaCertificateDiffers,
             Some(_) => continue,
         };
-        found.note(pki(layout, &format!("{file}.crt")), kind);
+        found.insert(pki_path(layout, &format!("{file}.crt")), kind);
     }
     for leaf in leaves {
         let authority = leaf.issuing_ca(authorities);
-        if let Ok(Err((path, difference))) = leaf.good(layout, authority, seen, now, member.renew_before()) {
-            found.note(path, difference);
+        if let Ok(Err((path, difference))) = leaf.expiry_or_drift(layout, authority, seen, now, member.renewal_window())
+        {
+            found.insert(path, difference);
         }
     }
     found
@@ -193,12 +198,12 @@ struct DesiredLeaf {
     /// Its name in `certificate_expiry`.
     attribute_key: &'static str,
     /// Its file, without ending.
-    file: &'static str,
+    file_stem: &'static str,
     mode: u32,
     request: LeafRequest,
 }
 
-fn leaves(
+fn desired_leaves(
     member: &MemberModel,
     topology: &Topology,
     version: &Version,
@@ -210,9 +215,9 @@ fn leaves(
         .cluster
         .certificate_lifetime()
         .unwrap_or(LIFETIME_UNTIL_CA_EXPIRES);
-    let leaf = |attribute_key, file, request: LeafRequest| DesiredLeaf {
+    let leaf = |attribute_key, file_stem, request: LeafRequest| DesiredLeaf {
         attribute_key,
-        file,
+        file_stem,
         mode: 0o640,
         request: request.with_lifetime(lifetime),
     };
@@ -249,24 +254,24 @@ fn leaves(
 ///
 /// # Errors
 /// If its server is not one of the cluster's.
-pub(crate) fn issued(
+pub(crate) fn leaf_requests_with_issuers(
     member: &MemberModel,
     topology: &Topology,
     version: &Version,
 ) -> Result<Vec<(LeafRequest, Option<String>)>, ViewError> {
     let authorities = member.cluster.certificate_authorities.as_ref();
-    let leaves = leaves(member, topology, version, &[])?.into_iter();
+    let leaves = desired_leaves(member, topology, version, &[])?.into_iter();
     let certificate = |leaf: &DesiredLeaf| authorities.map(|all| leaf.issuing_ca(all).certificate.clone());
     Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
 }
 
 impl DesiredLeaf {
-    fn is_for_clients(&self) -> bool {
+    fn uses_client_ca(&self) -> bool {
         [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.attribute_key)
     }
 
     fn issuing_ca<'a>(&self, authorities: &'a ClusterCas) -> &'a CaModel {
-        if self.is_for_clients() {
+        if self.uses_client_ca() {
             &authorities.client
         } else {
             &authorities.peer
@@ -274,44 +279,50 @@ impl DesiredLeaf {
     }
 
     /// When the certificate on the server ends; or, if it has to be issued, its file and why.
-    fn good(
+    fn expiry_or_drift(
         &self,
         layout: &Layout,
         authority: &CaModel,
         seen: &ObservedMemberServer,
         now: OffsetDateTime,
         window: Duration,
-    ) -> Result<Result<OffsetDateTime, (String, Difference)>, CertificateError> {
+    ) -> Result<Result<OffsetDateTime, (String, DriftEntry)>, CertificateError> {
         let trusted = parse(&authority.certificate)?;
         let (key, certificate) = (
-            pki(layout, &format!("{}.key", self.file)),
-            pki(layout, &format!("{}.crt", self.file)),
+            pki_path(layout, &format!("{}.key", self.file_stem)),
+            pki_path(layout, &format!("{}.crt", self.file_stem)),
         );
-        let Some(pem) = seen.certificates.get(self.file) else {
-            return Ok(Err((certificate, Kind::CertificateMissing.into())));
+        let Some(pem) = seen.certificates.get(self.file_stem) else {
+            return Ok(Err((certificate, DriftKind::CertificateMissing.into())));
         };
-        if !seen.files.contains_key(&key) {
-            return Ok(Err((key, Kind::CertificateMissing.into())));
+        if !seen.file_checksums.contains_key(&key) {
+            return Ok(Err((key, DriftKind::CertificateMissing.into())));
         }
         let Ok(info) = parse(pem) else {
-            let difference = Difference::with(Kind::CertificateDue, "the file is not a valid certificate");
+            let difference = DriftEntry::with_detail(
+                DriftKind::CertificateNeedsRenewal,
+                "the file is not a valid certificate",
+            );
             return Ok(Err((certificate, difference)));
         };
         Ok(match needs_renewal(&info, &self.request, &trusted, now, window) {
             None => Ok(info.not_after),
-            Some(reason) => Err((certificate, Difference::with(Kind::CertificateDue, reason.to_string()))),
+            Some(reason) => Err((
+                certificate,
+                DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, reason.to_string()),
+            )),
         })
     }
 }
 
-fn secret(layout: &Layout, name: &str, contents: &str) -> DesiredFile {
+fn pki_file(layout: &Layout, name: &str, contents: &str) -> DesiredFile {
     DesiredFile {
-        path: pki(layout, name),
+        path: pki_path(layout, name),
         mode: 0o640,
         contents: contents.into(),
     }
 }
 
-fn pki(layout: &Layout, name: &str) -> String {
+fn pki_path(layout: &Layout, name: &str) -> String {
     format!("{}/{name}", layout.pki_dir())
 }

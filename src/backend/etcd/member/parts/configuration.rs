@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::{Differences, OnServer, Part};
-use super::{Removal, revocations};
-use crate::backend::etcd::member::Decoded;
+use super::{MemberPart, PartContext, PartDifferences};
+use super::{RemovalCommand, revocations};
+use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
@@ -19,10 +19,10 @@ use crate::etcd::layout::Layout;
 use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::members::survey::Survey;
 
-pub(super) struct Configuration;
+pub(super) struct ConfigurationPart;
 
-impl Part for Configuration {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for ConfigurationPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![
             MEMBER.cluster().as_str(),
             MEMBER.server().as_str(),
@@ -33,56 +33,56 @@ impl Part for Configuration {
         ]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         vec![layout.config_file().to_string()]
     }
 
     /// A refresh shows the file in the attribute `configuration`.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        if on.apply.is_none() {
-            return Ok(Differences::default());
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        if on.apply_inputs.is_none() {
+            return Ok(PartDifferences::default());
         }
-        let text = configurations(on.decoded)?.normal;
-        Ok(Differences {
-            restart: on
+        let text = render_configs(on.decoded)?.normal;
+        Ok(PartDifferences {
+            restart_reason: on
                 .observed
                 .configuration
                 .as_deref()
-                .and_then(|before| restart(before, &text)),
+                .and_then(|before| config_restart_reason(before, &text)),
             files: vec![DesiredFile {
                 path: on.decoded.layout.config_file().to_string(),
                 mode: 0o640,
                 contents: text.into(),
             }],
-            ..Differences::default()
+            ..PartDifferences::default()
         })
     }
 
-    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
         let [before, after] = [before, after].map(|one| one.member.configuration.as_deref().unwrap_or_default());
-        restart(before, after)
+        config_restart_reason(before, after)
     }
 
     /// The file says where the data is.
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::AfterData(
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval(
             r#"remove_files "$etc/etcd.yaml" "$etc/joining.yaml" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml""#,
         ))
     }
 }
 
-fn restart(before: &str, after: &str) -> Option<RestartReason> {
+fn config_restart_reason(before: &str, after: &str) -> Option<RestartReason> {
     needs_restart::is_restart_needed(before, after).then_some(RestartReason::Configuration)
 }
 
 /// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
-pub(crate) const COMPACTION: [(&str, &str); 2] = [
+pub(crate) const DEFAULT_COMPACTION_OPTIONS: [(&str, &str); 2] = [
     ("auto-compaction-mode", "periodic"),
     ("auto-compaction-retention", "8h"),
 ];
 
 /// The two configuration files: one for normal starts, and one for founding.
-pub(crate) struct Configurations {
+pub(crate) struct RenderedConfigs {
     /// With the asymmetric `initial-cluster`, and `existing`.
     pub normal: String,
     /// With the names, and `new`.
@@ -93,8 +93,8 @@ pub(crate) struct Configurations {
 ///
 /// # Errors
 /// If etcd would not start with it.
-pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, DesiredFilesError> {
-    let Decoded {
+pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs, DesiredFilesError> {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -107,9 +107,9 @@ pub(crate) fn configurations(decoded: &Decoded) -> Result<Configurations, Desire
         initial_cluster_state: InitialClusterState::New,
         ..standing.clone()
     };
-    Ok(Configurations {
-        normal: render(&standing, version).map_err(DesiredFilesError::Config)?,
-        bootstrap: render(&founding, version).map_err(DesiredFilesError::Config)?,
+    Ok(RenderedConfigs {
+        normal: render(&standing, version).map_err(DesiredFilesError::InvalidConfig)?,
+        bootstrap: render(&founding, version).map_err(DesiredFilesError::InvalidConfig)?,
     })
 }
 
@@ -123,9 +123,11 @@ fn normal_config(
     let tls = member.cluster.tls_enabled();
     let mut extra_options = member.config.clone().unwrap_or_default();
     if member.cluster.founded_empty_at.is_some()
-        && !COMPACTION.iter().any(|(option, _)| extra_options.contains_key(*option))
+        && !DEFAULT_COMPACTION_OPTIONS
+            .iter()
+            .any(|(option, _)| extra_options.contains_key(*option))
     {
-        extra_options.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+        extra_options.extend(DEFAULT_COMPACTION_OPTIONS.map(|(option, value)| (option.to_owned(), value.to_owned())));
     }
     // Most adopted members were started by flags, and their clients may need the gateway.
     let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == MinorVersion::V3_4);
@@ -135,15 +137,22 @@ fn normal_config(
             .or_insert_with(|| "true".into());
     }
     if let Some(wanted) = member.metrics {
-        extra_options.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
+        extra_options.insert(
+            METRICS_OPTION.into(),
+            format!("http://{}", wanted.listen_address(server)),
+        );
     }
     Ok(MemberConfig {
         name: name.to_string(),
         data_dir: layout.data_dir().into(),
-        listen_peer_urls: vec![url(topology, server.peer_listen_address().ip(), server.peer_port)],
-        listen_client_urls: client_listeners(server, tls)
+        listen_peer_urls: vec![listen_url(
+            topology,
+            server.peer_listen_address().ip(),
+            server.peer_port,
+        )],
+        listen_client_urls: client_listen_addresses(server, tls)
             .into_iter()
-            .map(|address| url(topology, address, server.client_port))
+            .map(|address| listen_url(topology, address, server.client_port))
             .collect(),
         initial_advertise_peer_urls: vec![topology.peer_url(name)?],
         advertise_client_urls: vec![
@@ -176,11 +185,11 @@ fn normal_config(
 ///
 /// # Errors
 /// If etcd would not start with it.
-pub(in crate::backend::etcd::member) fn joining(
-    decoded: &Decoded,
+pub(in crate::backend::etcd::member) fn join_config_file(
+    decoded: &DecodedMember,
     survey: &Survey,
 ) -> Result<DesiredFile, DesiredFilesError> {
-    let Decoded {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -197,7 +206,7 @@ pub(in crate::backend::etcd::member) fn joining(
         initial_cluster: peers.join(","),
         ..normal_config(member, topology, layout, name, viewer)?
     };
-    let contents = render(&config, version).map_err(DesiredFilesError::Config)?;
+    let contents = render(&config, version).map_err(DesiredFilesError::InvalidConfig)?;
     Ok(DesiredFile {
         path: layout.join_config_file().to_string(),
         mode: 0o640,
@@ -205,7 +214,7 @@ pub(in crate::backend::etcd::member) fn joining(
     })
 }
 
-fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
+fn listen_url(topology: &Topology, address: IpAddr, port: u16) -> String {
     let scheme = topology.scheme();
     match address {
         IpAddr::V4(address) => format!("{scheme}://{address}:{port}"),
@@ -214,7 +223,7 @@ fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
 }
 
 /// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
-pub(crate) fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
+pub(crate) fn client_listen_addresses(server: &Server, tls: bool) -> Vec<IpAddr> {
     if server.public_address.is_some() && tls {
         vec![server.wildcard_address()]
     } else {

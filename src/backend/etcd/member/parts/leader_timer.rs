@@ -1,8 +1,8 @@
 //! Installs the timer for the cluster's `leader_networks`.
 
-use super::Removal;
-use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::difference::{Drift, Kind};
+use super::RemovalCommand;
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file;
 use crate::backend::etcd::member::file::DesiredFile;
@@ -16,50 +16,53 @@ use crate::fleet::scripts::LEADER_TIMER_FUNCTION;
 use crate::host::{Host, RunError, Script};
 
 /// The key of a timer that does nothing, in `drift`.
-const TIMER: &str = "leader timer";
+const TIMER_DRIFT_KEY: &str = "leader timer";
 
-pub(super) struct LeaderTimer;
+pub(super) struct LeaderTimerPart;
 
-impl Part for LeaderTimer {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for LeaderTimerPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.cluster().as_str()]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         file_paths(layout).into()
     }
 
-    fn observe(&self, script: Script, member: &MemberModel, layout: &Layout, _: bool) -> Script {
+    fn add_observe_steps(&self, script: Script, member: &MemberModel, layout: &Layout, _: bool) -> Script {
         let timer = (!member.cluster.leader_networks().is_empty()).then(|| timer_name(layout.cluster()));
         script.set("leader_timer", timer.unwrap_or_default())
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences::from_drift(differences(
+    fn compare(
+        &self,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        Ok(PartDifferences::from_drift(detect_timer_drift(
             &decoded.member,
             &decoded.layout,
             observed,
         )))
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        Ok(put(script, &on.decoded.member, &on.decoded.layout))
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        Ok(add_timer_steps(script, &on.decoded.member, &on.decoded.layout))
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::BeforeStop(r#"remove_leader_timer "$1""#))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::BeforeStop(r#"remove_leader_timer "$1""#))
     }
 }
 
 /// The programs that the timer needs and a server lacks. The timer is installed anyway, and begins to work once they are there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MissingTools {
-    pub ss: bool,
-    pub etcdctl: bool,
+pub(crate) struct MissingTimerTools {
+    pub lacks_ss: bool,
+    pub lacks_etcdctl: bool,
 }
 
 /// Looks for the timer's programs on a server without an observation of its member. `host_path` is that of `binary`, or empty.
-pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<MissingTools, RunError> {
+pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<MissingTimerTools, RunError> {
     let script = Script::new("looking for the programs of the leader timer")
         .set("binary", host_path)
         .include(HAS_SS_FUNCTION)
@@ -67,9 +70,9 @@ pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<Missin
         .line(r#"if [ -d "$binary" ]; then binary=$binary/etcd; fi"#)
         .line(r#"if [ -f "$binary" ] && [ ! -x "${binary%/*}/etcdctl" ]; then tell lacks-etcdctl yes; fi"#);
     let output = host.run_checked(&script).await?;
-    Ok(MissingTools {
-        ss: output.value("lacks-ss").is_some(),
-        etcdctl: output.value("lacks-etcdctl").is_some(),
+    Ok(MissingTimerTools {
+        lacks_ss: output.value("lacks-ss").is_some(),
+        lacks_etcdctl: output.value("lacks-etcdctl").is_some(),
     })
 }
 
@@ -88,23 +91,26 @@ fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFil
 }
 
 /// How the server differs from what is wanted, by file or part.
-fn differences(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
+fn detect_timer_drift(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     let Some(files) = desired_files(member, layout) else {
-        for path in file_paths(layout).iter().filter(|path| seen.files.contains_key(*path)) {
-            found.note(path, Kind::ShouldNotExist);
+        for path in file_paths(layout)
+            .iter()
+            .filter(|path| seen.file_checksums.contains_key(*path))
+        {
+            found.insert(path, DriftKind::ShouldNotExist);
         }
         return found;
     };
-    found.extend(file::drift(&files, seen));
-    if let Some(kind) = seen.leader_timer_fault {
-        found.note(TIMER, kind);
+    found.extend(file::detect_file_drift(&files, seen));
+    if let Some(kind) = seen.leader_timer_drift {
+        found.insert(TIMER_DRIFT_KEY, kind);
     }
     found
 }
 
 /// Brings it into place, or takes it away. The old one goes first, since a run that is under way has the old list of servers.
-fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
+fn add_timer_steps(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     let script = script
         .set("cluster", layout.cluster().as_str())
         .include(LEADER_TIMER_FUNCTION)
@@ -114,7 +120,7 @@ fn put(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     };
     files
         .iter()
-        .fold(script, |script, file| file.put(script, layout))
+        .fold(script, |script, file| file.add_write_steps(script, layout))
         .set("leader_timer", timer_name(layout.cluster()))
         .line("service_enable \"$leader_timer\"")
         .line("service_do start \"$leader_timer\"")

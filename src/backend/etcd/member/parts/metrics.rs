@@ -1,68 +1,70 @@
 //! The member's file for the node exporter. It is there if the member has `metrics`.
 
-use super::Removal;
-use super::revocations::FILES;
-use super::{Differences, OnServer, Part};
+use super::RemovalCommand;
+use super::revocations::CERTIFICATE_FILE_STEMS;
+use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::{Decoded, file};
+use crate::backend::etcd::member::{DecodedMember, file};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile_metrics::{METRICS_DIR, member_file, render_member_metrics};
 use crate::host::{PRIVILEGE_FUNCTIONS, Script};
 
-pub(super) struct Metrics;
+pub(super) struct MetricsPart;
 
-impl Part for Metrics {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for MetricsPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.metrics().as_str(), MEMBER.snapshots().as_str()]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         vec![member_file(layout.cluster())]
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         let wanted = desired_metrics_file(on);
-        let mut found = Differences::from_drift(file::drift(wanted.as_slice(), on.observed));
-        found.needs_steps |= wanted.is_none()
+        let mut found = PartDifferences::from_drift(file::detect_file_drift(wanted.as_slice(), on.observed));
+        found.needs_install_steps |= wanted.is_none()
             && on
                 .observed
-                .files
+                .file_checksums
                 .contains_key(&member_file(on.decoded.layout.cluster()));
         Ok(found)
     }
 
     /// Writes the file, or removes all of the cluster's files there.
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
         let layout = &on.decoded.layout;
         let script = script
             .set("metrics", METRICS_DIR)
             .include(PRIVILEGE_FUNCTIONS)
             .line("only_roots \"$metrics\"");
         Ok(match desired_metrics_file(on) {
-            Some(file) => file.put(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout),
+            Some(file) => {
+                file.add_write_steps(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout)
+            }
             None => script
                 .set("cluster", layout.cluster().as_str())
                 .line("remove_files \"$metrics/$cluster\".*.prom; rmdir \"$metrics\" 2>/dev/null || true"),
         })
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::AfterData("rm -f $metrics_files"))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval("rm -f $metrics_files"))
     }
 }
 
 /// An apply has the certificates that it is about to write.
-fn desired_metrics_file(on: OnServer<'_>) -> Option<DesiredFile> {
-    let Decoded { member, layout, .. } = on.decoded;
+fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
+    let DecodedMember { member, layout, .. } = on.decoded;
     let certificates = on
-        .apply
-        .map_or(&on.observed.certificates, |apply| &apply.certificates.leaves);
+        .apply_inputs
+        .map_or(&on.observed.certificates, |apply| &apply.certificates.leaf_pems);
     member.metrics?;
-    let ends = FILES
+    let ends = CERTIFICATE_FILE_STEMS
         .into_iter()
         .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
     let places: &[&str] = match &member.snapshots {

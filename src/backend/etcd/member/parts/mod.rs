@@ -1,13 +1,13 @@
-//! What a member has on its server, one part in each file. A refresh, a plan, an apply and a removal all go through [`PARTS`], so they agree on what
+//! What a member has on its server, one part in each file. A refresh, a plan, an apply and a removal all go through [`MEMBER_PARTS`], so they agree on what
 //! differs, and on what restarts the member.
 
 mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod configuration;
+mod etcd_binary;
 pub(crate) mod leader_timer;
 mod metrics;
 pub(crate) mod old_service;
-mod program;
 pub(crate) mod reconnect;
 pub(crate) mod revocations;
 pub(super) mod snapshots;
@@ -16,9 +16,9 @@ pub(super) mod unit;
 
 use std::collections::BTreeSet;
 
-use super::Decoded;
-use super::binary::Known;
-use super::difference::{Drift, Kind};
+use super::DecodedMember;
+use super::binary::ExpectedBinary;
+use super::drift_entry::{Drift, DriftKind};
 use super::errors::MemberApplyError;
 use super::file::DesiredFile;
 use super::model::MemberModel;
@@ -30,99 +30,99 @@ use crate::etcd::restore::snapshot_upload_dir;
 use crate::fleet::scripts::REMOVE_MEMBER_FUNCTIONS;
 use crate::host::Script;
 
-/// In the order of their writes, which decides what a power cut leaves. An apply first writes the [`Differences::files`] of all parts, and then has
-/// each [`Stage`] write. So the configuration and the guard are on the disk before the certificates, and a timer starts only after those.
-pub(super) const PARTS: [&dyn Part; 12] = [
-    &program::Program,
-    &configuration::Configuration,
-    &unit::Unit,
-    &bootstrap::Bootstrap,
-    &certificates::Certificates,
-    &revocations::Revocations,
-    &old_service::OldService,
-    &sysctl::Sysctl,
-    &metrics::Metrics,
-    &snapshots::Snapshots,
-    &leader_timer::LeaderTimer,
-    &reconnect::ReconnectService,
+/// In the order of their writes, which decides what a power cut leaves. An apply first writes the [`PartDifferences::files`] of all parts, and then has
+/// each [`InstallStage`] write. So the configuration and the guard are on the disk before the certificates, and a timer starts only after those.
+pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
+    &etcd_binary::BinaryPart,
+    &configuration::ConfigurationPart,
+    &unit::ServiceUnitPart,
+    &bootstrap::BootstrapConfigPart,
+    &certificates::CertificatesPart,
+    &revocations::RevocationsPart,
+    &old_service::OldServicePart,
+    &sysctl::SysctlPart,
+    &metrics::MetricsPart,
+    &snapshots::SnapshotsPart,
+    &leader_timer::LeaderTimerPart,
+    &reconnect::ReconnectServicePart,
 ];
 
 /// One thing that a member has on its server.
-pub(super) trait Part: Sync {
+pub(super) trait MemberPart: Sync {
     /// The attributes of `etcd_member` that it follows.
-    fn attributes(&self) -> Vec<&'static str>;
+    fn source_attributes(&self) -> Vec<&'static str>;
 
     /// The files whose checksums it compares, whether it is to have them or not.
-    fn paths(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
         Vec::new()
     }
 
     /// Adds what else the observing script needs. `obstacles`: whether to look for what would keep it from being written.
-    fn observe(&self, script: Script, _: &MemberModel, _: &Layout, _obstacles: bool) -> Script {
+    fn add_observe_steps(&self, script: Script, _: &MemberModel, _: &Layout, _obstacles: bool) -> Script {
         script
     }
 
     /// Compares what the server has with what it is to have.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError>;
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
 
     /// Why the repair of this entry of `drift` restarts the member.
-    fn restart_for_drift(&self, _: &Layout, _key: &str, _: Kind) -> Option<RestartReason> {
+    fn restart_reason_for_drift(&self, _: &Layout, _key: &str, _: DriftKind) -> Option<RestartReason> {
         None
     }
 
     /// Why a plan that changes the member restarts it.
-    fn restart_for_change(&self, _before: &Decoded, _after: &Decoded) -> Option<RestartReason> {
+    fn restart_reason_for_change(&self, _before: &DecodedMember, _after: &DecodedMember) -> Option<RestartReason> {
         None
     }
 
-    fn stage(&self) -> Stage {
-        Stage::BeforePermit
+    fn install_stage(&self) -> InstallStage {
+        InstallStage::BeforePermit
     }
 
-    /// Appends its steps, if it [needs them](Differences::needs_steps).
-    fn write(&self, script: Script, _: OnServer<'_>) -> Result<Script, MemberApplyError> {
+    /// Appends its steps, if it [needs them](PartDifferences::needs_install_steps).
+    fn add_install_steps(&self, script: Script, _: PartContext<'_>) -> Result<Script, MemberApplyError> {
         Ok(script)
     }
 
     /// `None` if `remove_member.sh` removes it with the service, or if it stays.
-    fn removal(&self) -> Option<Removal> {
+    fn removal_command(&self) -> Option<RemovalCommand> {
         None
     }
 }
 
 /// A member and what its server has.
 #[derive(Clone, Copy)]
-pub(super) struct OnServer<'a> {
-    pub decoded: &'a Decoded,
+pub(super) struct PartContext<'a> {
+    pub decoded: &'a DecodedMember,
     pub observed: &'a ObservedMemberServer,
     /// `None` in a refresh.
-    pub apply: Option<ApplyInputs<'a>>,
+    pub apply_inputs: Option<ApplyInputs<'a>>,
 }
 
 /// What only an apply has.
 #[derive(Clone, Copy)]
 pub(super) struct ApplyInputs<'a> {
-    pub program: &'a Known,
+    pub expected_binary: &'a ExpectedBinary,
     pub certificates: &'a super::file::CertificateFiles,
 }
 
 /// How a part differs from what it is to be.
 #[derive(Default)]
-pub(super) struct Differences {
+pub(super) struct PartDifferences {
     /// What a refresh shows in `drift`. A difference that has its own attribute is not in it.
     pub drift: Drift,
     /// An apply writes those that differ.
     pub files: Vec<DesiredFile>,
-    pub needs_steps: bool,
+    pub needs_install_steps: bool,
     /// A reason for a restart that does not follow from `drift`.
-    pub restart: Option<RestartReason>,
+    pub restart_reason: Option<RestartReason>,
 }
 
-impl Differences {
+impl PartDifferences {
     /// Of a part that has only these files.
     fn from_files(files: Vec<DesiredFile>, seen: &ObservedMemberServer) -> Self {
         Self {
-            drift: super::file::drift(&files, seen),
+            drift: super::file::detect_file_drift(&files, seen),
             files,
             ..Self::default()
         }
@@ -131,7 +131,7 @@ impl Differences {
     /// Of a part whose steps repair all of its drift.
     fn from_drift(drift: Drift) -> Self {
         Self {
-            needs_steps: !drift.is_empty(),
+            needs_install_steps: !drift.is_empty(),
             drift,
             ..Self::default()
         }
@@ -140,7 +140,7 @@ impl Differences {
 
 /// When a part takes its steps in the script that installs the member.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum InstallStage {
     /// Before the member gets its joining permit or its restored data.
     BeforePermit,
     BeforeStart,
@@ -149,40 +149,42 @@ pub(super) enum Stage {
 }
 
 /// A shell command that removes a part. It gets the arguments of `remove_member`, and may call the functions of [`REMOVE_MEMBER_FUNCTIONS`].
-pub(super) enum Removal {
+pub(super) enum RemovalCommand {
     /// For what would act on the member, so it goes before the member stops.
     BeforeStop(&'static str),
     /// For what goes only after the data is moved or deleted.
-    AfterData(&'static str),
+    AfterDataRemoval(&'static str),
 }
 
 /// The reasons for which a plan restarts a member: its changes, and the drift that the state has.
-pub(crate) fn planned_restarts(before: &Decoded, after: &Decoded) -> [BTreeSet<RestartReason>; 2] {
+pub(crate) fn planned_restart_reasons(before: &DecodedMember, after: &DecodedMember) -> [BTreeSet<RestartReason>; 2] {
     let drift = before.member.drift.iter().flatten();
-    let drift = drift.filter_map(|(key, value)| Some((key.as_str(), Kind::read(value)?)));
-    let of_changes = PARTS.iter().filter_map(|part| part.restart_for_change(before, after));
-    [of_changes.collect(), restarts_for_drift(&before.layout, drift)]
+    let drift = drift.filter_map(|(key, value)| Some((key.as_str(), DriftKind::from_drift_value(value)?)));
+    let of_changes = MEMBER_PARTS
+        .iter()
+        .filter_map(|part| part.restart_reason_for_change(before, after));
+    [of_changes.collect(), restart_reasons_for_drift(&before.layout, drift)]
 }
 
-pub(super) fn restarts_for_drift<'a>(
+pub(super) fn restart_reasons_for_drift<'a>(
     layout: &Layout,
-    drift: impl Iterator<Item = (&'a str, Kind)>,
+    drift: impl Iterator<Item = (&'a str, DriftKind)>,
 ) -> BTreeSet<RestartReason> {
     let of_entry = |(key, kind)| {
-        PARTS
+        MEMBER_PARTS
             .iter()
-            .filter_map(move |part| part.restart_for_drift(layout, key, kind))
+            .filter_map(move |part| part.restart_reason_for_drift(layout, key, kind))
     };
     drift.flat_map(of_entry).collect()
 }
 
 /// Adds the shell function `remove_member`, and the steps of the parts that it calls.
-pub(crate) fn with_removal(script: Script, cluster: &ClusterName) -> Script {
+pub(crate) fn add_removal_functions(script: Script, cluster: &ClusterName) -> Script {
     let (mut before_stop, mut after_data) = (Vec::new(), Vec::new());
-    for removal in PARTS.iter().filter_map(|part| part.removal()) {
+    for removal in MEMBER_PARTS.iter().filter_map(|part| part.removal_command()) {
         match removal {
-            Removal::BeforeStop(command) => before_stop.push(command),
-            Removal::AfterData(command) => after_data.push(command),
+            RemovalCommand::BeforeStop(command) => before_stop.push(command),
+            RemovalCommand::AfterDataRemoval(command) => after_data.push(command),
         }
     }
     script
@@ -195,6 +197,6 @@ pub(crate) fn with_removal(script: Script, cluster: &ClusterName) -> Script {
 
 /// The attributes of `etcd_member` that any part follows.
 #[cfg(test)]
-pub(crate) fn attributes() -> BTreeSet<&'static str> {
-    PARTS.iter().flat_map(|part| part.attributes()).collect()
+pub(crate) fn all_source_attributes() -> BTreeSet<&'static str> {
+    MEMBER_PARTS.iter().flat_map(|part| part.source_attributes()).collect()
 }

@@ -1,7 +1,7 @@
 //! The service that a member was adopted from. It must never start again, and a successor of the member stays out of its directories.
 
-use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::difference::{Drift, Kind};
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file;
 use crate::backend::etcd::member::file::DesiredFile;
@@ -12,44 +12,47 @@ use crate::etcd::layout::Layout;
 use crate::etcd::other_installation::{blocking_drop_in_path, blocking_drop_in_text};
 use crate::host::{FileSpec, Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
-const SUCCESSOR: Fragment = Fragment::commands(include_str!("successor.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const SUCCESSOR_DATA_DIR_SCRIPT: Fragment =
+    Fragment::commands(include_str!("successor.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
-pub(super) struct OldService;
+pub(super) struct OldServicePart;
 
-impl Part for OldService {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for OldServicePart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.cluster().as_str()]
     }
 
-    fn paths(&self, member: &MemberModel, _: &Layout) -> Vec<String> {
-        DropIn::for_member(member)
+    fn compared_file_paths(&self, member: &MemberModel, _: &Layout) -> Vec<String> {
+        BlockingDropIn::for_member(member)
             .into_iter()
             .map(|drop_in| drop_in.0.path)
             .collect()
     }
 
     /// A server that joined later may use a service of that name for something else.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let drop_in = DropIn::for_member(&on.decoded.member).filter(|_| on.observed.was_adopted);
-        let drift = drop_in.map_or_else(Drift::default, |drop_in| file::drift(&[drop_in.0], on.observed));
-        Ok(Differences::from_drift(drift))
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let drop_in = BlockingDropIn::for_member(&on.decoded.member).filter(|_| on.observed.was_adopted);
+        let drift = drop_in.map_or_else(Drift::default, |drop_in| {
+            file::detect_file_drift(&[drop_in.0], on.observed)
+        });
+        Ok(PartDifferences::from_drift(drift))
     }
 
-    fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
-        matches!(kind, Kind::NotAdopted | Kind::AdoptionBegun).then_some(RestartReason::Adoption)
+    fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
+        matches!(kind, DriftKind::NotAdopted | DriftKind::AdoptionUnfinished).then_some(RestartReason::Adoption)
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        Ok(DropIn::for_member(&on.decoded.member)
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        Ok(BlockingDropIn::for_member(&on.decoded.member)
             .iter()
-            .fold(script, |script, drop_in| drop_in.put(script)))
+            .fold(script, |script, drop_in| drop_in.add_write_steps(script)))
     }
 }
 
 /// The drop-in that blocks the old service.
-pub(in crate::backend::etcd::member) struct DropIn(DesiredFile);
+pub(in crate::backend::etcd::member) struct BlockingDropIn(DesiredFile);
 
-impl DropIn {
+impl BlockingDropIn {
     /// `None` for a cluster that was not adopted.
     pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
         let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
@@ -61,7 +64,7 @@ impl DropIn {
     }
 
     /// It is root's alone, since it outlasts the member's user.
-    pub(in crate::backend::etcd::member) fn put(&self, script: Script) -> Script {
+    pub(in crate::backend::etcd::member) fn add_write_steps(&self, script: Script) -> Script {
         let DesiredFile { path, mode, contents } = self.0.clone();
         script
             .set("drop_in", &path)
@@ -78,6 +81,6 @@ impl DropIn {
 pub(crate) async fn data_dir_after_adopted_member(host: &Host, cluster: &str) -> Result<Option<String>, RunError> {
     let script = Script::new("choosing the data directory on a server whose member was adopted")
         .set("cluster", cluster)
-        .include(SUCCESSOR);
+        .include(SUCCESSOR_DATA_DIR_SCRIPT);
     Ok(host.run_checked(&script).await?.value("place").map(str::to_owned))
 }

@@ -1,9 +1,9 @@
 //! The service that closes a member's silent connections.
 
-use super::{Differences, OnServer, Part};
-use super::{Removal, Stage};
-use crate::backend::etcd::member::Decoded;
-use crate::backend::etcd::member::difference::{Drift, Kind};
+use super::{InstallStage, RemovalCommand};
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
@@ -13,41 +13,41 @@ use crate::etcd::version::MinorVersion;
 use crate::host::Script;
 
 /// k3s has the same [`DesiredReconnect`] on its servers.
-pub(super) struct ReconnectService;
+pub(super) struct ReconnectServicePart;
 
-impl Part for ReconnectService {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for ReconnectServicePart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.cluster().as_str(), MEMBER.version().as_str()]
     }
 
-    fn observe(&self, script: Script, member: &MemberModel, _: &Layout, _: bool) -> Script {
+    fn add_observe_steps(&self, script: Script, member: &MemberModel, _: &Layout, _: bool) -> Script {
         reconnect::add_observe_steps(script, &member.cluster.name)
     }
 
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let (service, mut found) = (desired(on.decoded), Drift::default());
-        if let Some(drift) = service.drift(&on.observed.reconnect) {
-            found.note(reconnect::unit_name(&service.name), Kind::from(drift));
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let (service, mut found) = (desired_service(on.decoded), Drift::default());
+        if let Some(drift) = service.drift(&on.observed.reconnect_service) {
+            found.insert(reconnect::unit_name(&service.name), DriftKind::from(drift));
         }
-        Ok(Differences::from_drift(found))
+        Ok(PartDifferences::from_drift(found))
     }
 
-    fn stage(&self) -> Stage {
-        Stage::AfterStart
+    fn install_stage(&self) -> InstallStage {
+        InstallStage::AfterStart
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        Ok(desired(on.decoded).add_apply_steps(script))
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        Ok(desired_service(on.decoded).add_apply_steps(script))
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::BeforeStop(r#"remove_reconnect "$1""#))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::BeforeStop(r#"remove_reconnect "$1""#))
     }
 }
 
 /// etcd 3.4 gives up a silent stream by itself, and gets no service.
-pub(crate) fn desired(decoded: &Decoded) -> DesiredReconnect {
-    let Decoded {
+pub(crate) fn desired_service(decoded: &DecodedMember) -> DesiredReconnect {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -69,14 +69,14 @@ pub(crate) fn desired(decoded: &Decoded) -> DesiredReconnect {
     }
 }
 
-impl From<ReconnectDrift> for Kind {
+impl From<ReconnectDrift> for DriftKind {
     fn from(drift: ReconnectDrift) -> Self {
         match drift {
             ReconnectDrift::Missing => Self::Missing,
             ReconnectDrift::FilesDiffer => Self::Differs,
             ReconnectDrift::NotDesired => Self::ShouldNotExist,
-            ReconnectDrift::Stopped => Self::Stopped,
-            ReconnectDrift::NotEnabled => Self::NotEnabled,
+            ReconnectDrift::Stopped => Self::UnitStopped,
+            ReconnectDrift::NotEnabled => Self::UnitNotEnabled,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The list of certificates that a member accepts no more, and the serial numbers of its own, for the day on which its server is lost.
 
-use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::Decoded;
-use crate::backend::etcd::member::difference::{Difference, Kind};
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
@@ -14,7 +14,7 @@ use crate::etcd::certificates::revocation_list;
 use crate::etcd::layout::Layout;
 
 /// The certificates of a member by their names in `certificate_serials`, and their files.
-pub(crate) const FILES: [(&str, &str); 4] = [
+pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
     (CERTIFICATES.peer().as_str(), "peer"),
     (CERTIFICATES.peer_client().as_str(), "peer-client"),
     (CERTIFICATES.client().as_str(), "server"),
@@ -26,19 +26,22 @@ pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
     member.cluster.tls_enabled() && !member.cluster.revoked_serials().is_empty()
 }
 
-pub(super) struct Revocations;
+pub(super) struct RevocationsPart;
 
-impl Part for Revocations {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for RevocationsPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.cluster().as_str()]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         vec![layout.crl_file().to_string()]
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let (cluster, mut found) = (&decoded.member.cluster, Differences::default());
+    fn compare(
+        &self,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        let (cluster, mut found) = (&decoded.member.cluster, PartDifferences::default());
         if !needs_revocation_list(&decoded.member) {
             return Ok(found);
         }
@@ -47,28 +50,33 @@ impl Part for Revocations {
             mode: 0o640,
             contents: revocation_list(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
         };
-        if let Some(kind) = list.difference(observed) {
-            let text = if kind == Kind::Missing { "is missing" } else { "differs" };
-            found
-                .drift
-                .note(&list.path, Difference::with(Kind::RevocationList, text));
+        if let Some(kind) = list.drift_kind(observed) {
+            let text = if kind == DriftKind::Missing {
+                "is missing"
+            } else {
+                "differs"
+            };
+            found.drift.insert(
+                &list.path,
+                DriftEntry::with_detail(DriftKind::RevocationListDiffers, text),
+            );
         }
         found.files.push(list);
         Ok(found)
     }
 
-    fn restart_for_drift(&self, _: &Layout, _: &str, kind: Kind) -> Option<RestartReason> {
-        (kind == Kind::RevocationList).then_some(RestartReason::RevokedCertificates)
+    fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
+        (kind == DriftKind::RevocationListDiffers).then_some(RestartReason::RevokedCertificates)
     }
 
-    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
         (before.member.cluster.revoked_serials() != after.member.cluster.revoked_serials())
             .then_some(RestartReason::RevokedCertificates)
     }
 }
 
 /// The lines for `tls` of the cluster that revoke every certificate that the state knows of this member's server.
-pub(crate) fn listed(member: &MemberModel) -> Option<String> {
+pub(crate) fn revoke_all_snippet(member: &MemberModel) -> Option<String> {
     let present = member
         .certificate_serials
         .iter()

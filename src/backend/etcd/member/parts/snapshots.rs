@@ -2,14 +2,14 @@
 
 mod bucket;
 
-use super::Removal;
-use super::{Differences, OnServer, Part};
-use crate::backend::etcd::member::difference::{Drift, Kind};
+use super::RemovalCommand;
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::observation::{ObservedMemberServer, Setting};
-use crate::backend::etcd::member::{Decoded, binary, file};
+use crate::backend::etcd::member::observation::{ObservedMemberServer, SnapshotSetting};
+use crate::backend::etcd::member::{DecodedMember, binary, file};
 use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
@@ -21,20 +21,20 @@ use crate::fleet::scripts::SCHEDULED_SNAPSHOT_FUNCTIONS;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
 
 /// The key of a timer that does nothing, in `drift`.
-const TIMER: &str = "snapshot timer";
+const TIMER_DRIFT_KEY: &str = "snapshot timer";
 
-pub(super) struct Snapshots;
+pub(super) struct SnapshotsPart;
 
-impl Part for Snapshots {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for SnapshotsPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.snapshots().as_str(), MEMBER.metrics().as_str()]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        snapshot_paths(layout).into()
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        all_setup_paths(layout).into()
     }
 
-    fn observe(&self, script: Script, member: &MemberModel, layout: &Layout, obstacles: bool) -> Script {
+    fn add_observe_steps(&self, script: Script, member: &MemberModel, layout: &Layout, obstacles: bool) -> Script {
         let model = member.snapshots.as_ref();
         let schedule = model.filter(|_| obstacles).map(|model| model.schedule.as_str());
         let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
@@ -46,24 +46,31 @@ impl Part for Snapshots {
             .set("reader", version.as_ref().map_or("etcdctl", restore::restore_tool_name))
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences::from_drift(differences(
+    fn compare(
+        &self,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        Ok(PartDifferences::from_drift(detect_setup_drift(
             desired_setup(decoded, observed)?.as_ref(),
             &decoded.layout,
             observed,
         )))
     }
 
-    fn write(
+    fn add_install_steps(
         &self,
         script: Script,
-        OnServer { decoded, observed, .. }: OnServer<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<Script, MemberApplyError> {
-        Ok(put(script, desired_setup(decoded, observed)?.as_ref(), &decoded.layout))
+        Ok(add_setup_steps(
+            script,
+            desired_setup(decoded, observed)?.as_ref(),
+            &decoded.layout,
+        ))
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::BeforeStop(r#"remove_snapshots "$1" "$3""#))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::BeforeStop(r#"remove_snapshots "$1" "$3""#))
     }
 }
 
@@ -71,7 +78,7 @@ impl Part for Snapshots {
 struct DesiredSnapshotSetup {
     files: Vec<DesiredFile>,
     /// A file whose contents only the configuration has, which a refresh does not see.
-    unread: Option<String>,
+    unverifiable_secret_path: Option<String>,
     /// `None` while its disk is not mounted: a directory made now would be on the disk below, and hidden by the mount.
     directory: Option<String>,
 }
@@ -81,10 +88,10 @@ struct DesiredSnapshotSetup {
 /// # Errors
 /// If something on the server is in the way.
 fn desired_setup(
-    decoded: &Decoded,
+    decoded: &DecodedMember,
     seen: &ObservedMemberServer,
 ) -> Result<Option<DesiredSnapshotSetup>, MemberApplyError> {
-    let Decoded {
+    let DecodedMember {
         member,
         topology,
         layout,
@@ -93,10 +100,10 @@ fn desired_setup(
     let Some(model) = &member.snapshots else {
         return Ok(None);
     };
-    if let Some((at, why)) = &seen.scheduled.wrong {
-        return Err(MemberApplyError::Scheduled {
+    if let Some((at, why)) = &seen.scheduled_snapshots.blocking_problem {
+        return Err(MemberApplyError::SnapshotScheduleBlocked {
             server: member.server.clone(),
-            at: *at,
+            setting: *at,
             why: why.clone(),
         });
     }
@@ -109,7 +116,7 @@ fn desired_setup(
         schedule: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
         directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
-        etcd_binary: binary::executable(member, version, seen)?,
+        etcd_binary: binary::executable_path(member, version, seen)?,
         version: version.clone(),
         endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
         uses_tls: member.cluster.tls_enabled(),
@@ -117,7 +124,7 @@ fn desired_setup(
         publishes_metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();
-    let [script, service, timer, .., copy_script, copy_service] = snapshot_paths(layout);
+    let [script, service, timer, .., copy_script, copy_service] = all_setup_paths(layout);
     let file = |path, mode, contents: String| DesiredFile {
         path,
         mode,
@@ -151,15 +158,19 @@ fn desired_setup(
     ]);
     Ok(Some(DesiredSnapshotSetup {
         files,
-        unread: s3
+        unverifiable_secret_path: s3
             .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
             .map(|_| secret_key_file(layout)),
-        directory: seen.scheduled.unmounted.is_none().then(|| what.directory.to_string()),
+        directory: seen
+            .scheduled_snapshots
+            .unmounted_mount_point
+            .is_none()
+            .then(|| what.directory.to_string()),
     }))
 }
 
 /// The files of scheduled snapshots by path, wanted or not.
-fn snapshot_paths(layout: &Layout) -> [String; 7] {
+fn all_setup_paths(layout: &Layout) -> [String; 7] {
     let cluster = layout.cluster();
     [
         scheduled_snapshots::script_file(layout),
@@ -173,13 +184,13 @@ fn snapshot_paths(layout: &Layout) -> [String; 7] {
 }
 
 /// The files that an earlier configuration may have left.
-fn left_over(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
+fn obsolete_paths(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
     let is_wanted = |path: &String| {
         wanted.is_some_and(|wanted| {
-            wanted.unread.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
+            wanted.unverifiable_secret_path.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
         })
     };
-    let mut paths = snapshot_paths(layout).to_vec();
+    let mut paths = all_setup_paths(layout).to_vec();
     paths.retain(|path| !is_wanted(path));
     paths
 }
@@ -189,12 +200,12 @@ fn left_over(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<Stri
 ///
 /// # Errors
 /// If it can't.
-pub(in crate::backend::etcd::member) async fn try_bucket(
+pub(in crate::backend::etcd::member) async fn test_bucket_if_changed(
     host: &Host,
-    decoded: &Decoded,
+    decoded: &DecodedMember,
     seen: &ObservedMemberServer,
 ) -> Result<Option<String>, MemberApplyError> {
-    let (Decoded { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
+    let (DecodedMember { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [copying::script_file(layout), secret_key_file(layout), ca_file(layout)];
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
@@ -202,11 +213,11 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
     let Some(s3) = s3.filter(|_| changes) else {
         return Ok(None);
     };
-    let output = s3.try_out(host, &member.cluster, layout, &member.server).await?;
+    let output = s3.test_write(host, &member.cluster, layout, &member.server).await?;
     match output.value("s3").map(str::to_owned) {
-        Some(why) => Err(MemberApplyError::Scheduled {
+        Some(why) => Err(MemberApplyError::SnapshotScheduleBlocked {
             server: member.server.clone(),
-            at: Setting::Bucket,
+            setting: SnapshotSetting::Bucket,
             why,
         }),
         None => Ok(output
@@ -216,31 +227,35 @@ pub(in crate::backend::etcd::member) async fn try_bucket(
 }
 
 /// How the server differs from what is wanted, by file or part.
-fn differences(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
+fn detect_setup_drift(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
-    for path in left_over(wanted, layout) {
-        if seen.files.contains_key(&path) {
-            found.note(&path, Kind::ShouldNotExist);
+    for path in obsolete_paths(wanted, layout) {
+        if seen.file_checksums.contains_key(&path) {
+            found.insert(&path, DriftKind::ShouldNotExist);
         }
     }
     let Some(wanted) = wanted else { return found };
-    found.extend(file::drift(&wanted.files, seen));
-    if let Some(path) = &wanted.unread
-        && !seen.files.contains_key(path)
+    found.extend(file::detect_file_drift(&wanted.files, seen));
+    if let Some(path) = &wanted.unverifiable_secret_path
+        && !seen.file_checksums.contains_key(path)
     {
-        found.note(path, Kind::Missing);
+        found.insert(path, DriftKind::Missing);
     }
-    if let Some(directory) = wanted.directory.as_ref().filter(|_| !seen.scheduled.directory) {
-        found.note(directory, Kind::Missing);
+    if let Some(directory) = wanted
+        .directory
+        .as_ref()
+        .filter(|_| !seen.scheduled_snapshots.directory_exists)
+    {
+        found.insert(directory, DriftKind::Missing);
     }
-    if let Some(kind) = seen.scheduled.timer_fault {
-        found.note(TIMER, kind);
+    if let Some(kind) = seen.scheduled_snapshots.timer_drift {
+        found.insert(TIMER_DRIFT_KEY, kind);
     }
     found
 }
 
 /// Brings it into place, or takes it away.
-fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
+fn add_setup_steps(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())
@@ -250,9 +265,9 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
     };
     let files = wanted.files.iter();
     let script = files
-        .fold(script, |script, file| file.put(script, layout))
+        .fold(script, |script, file| file.add_write_steps(script, layout))
         .line("stop_copying \"$snapshots_of\"");
-    let left = left_over(Some(wanted), layout).into_iter();
+    let left = obsolete_paths(Some(wanted), layout).into_iter();
     let script = left
         .fold(script, |script, path| {
             script.set("left", path).line("remove_files \"$left\"")
@@ -261,7 +276,7 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
     let script = wanted
         .directory
         .iter()
-        .fold(script, |script, directory| make_directory(script, directory))
+        .fold(script, |script, directory| add_create_dir_steps(script, directory))
         // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
         .line("service_enable \"$timer\" 2>/dev/null")
         .line("services_reload")
@@ -279,7 +294,7 @@ fn put(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -
     }
 }
 
-fn make_directory(script: Script, directory: &str) -> Script {
+fn add_create_dir_steps(script: Script, directory: &str) -> Script {
     script
         .set("snapshot_directory", directory)
         .include(PRIVILEGE_FUNCTIONS)

@@ -1,27 +1,27 @@
 //! The server's `net.ipv4.tcp_retries2`.
 
-use super::{Differences, OnServer, Part, Removal};
+use super::{MemberPart, PartContext, PartDifferences, RemovalCommand};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
 use crate::fleet::scripts::TCP_RETRIES_FUNCTIONS;
 use crate::host::Script;
 
-pub(super) struct Sysctl;
+pub(super) struct SysctlPart;
 
-impl Part for Sysctl {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for SysctlPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![MEMBER.tcp_retries2().as_str()]
     }
 
     /// A refresh shows the value in the attribute.
-    fn compare(&self, on: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        Ok(Differences {
-            needs_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,
-            ..Differences::default()
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        Ok(PartDifferences {
+            needs_install_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,
+            ..PartDifferences::default()
         })
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
         let member = &on.decoded.member;
         let script = script
             .set("cluster", &member.cluster.name)
@@ -32,7 +32,7 @@ impl Part for Sysctl {
         }))
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::AfterData(r#"forget_retries "$1""#))
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval(r#"forget_retries "$1""#))
     }
 }

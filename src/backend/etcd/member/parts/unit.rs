@@ -1,13 +1,13 @@
 //! The service that runs the member: its unit and its guard, the units that keep the cluster's names, and `etcdctl-<cluster>`.
 
-use super::{Differences, OnServer, Part};
-use super::{Removal, Stage};
-use crate::backend::etcd::member::difference::Kind;
+use super::{InstallStage, RemovalCommand};
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::drift_entry::DriftKind;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file::DesiredFile;
 use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
-use crate::backend::etcd::member::{Decoded, binary};
+use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::etcd::etcdctl_wrapper;
@@ -19,12 +19,12 @@ use crate::host::Script;
 use crate::host::hosts_file::watcher;
 
 /// The key of a service that is not enabled, in `drift`.
-const BOOT: &str = "start at boot";
+const BOOT_DRIFT_KEY: &str = "start at boot";
 
-pub(super) struct Unit;
+pub(super) struct ServiceUnitPart;
 
-impl Part for Unit {
-    fn attributes(&self) -> Vec<&'static str> {
+impl MemberPart for ServiceUnitPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
         vec![
             MEMBER.cluster().as_str(),
             MEMBER.version().as_str(),
@@ -33,7 +33,7 @@ impl Part for Unit {
         ]
     }
 
-    fn paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         let own = [
             layout.guard_file(),
             layout.unit_file(),
@@ -46,43 +46,46 @@ impl Part for Unit {
         own.into_iter().chain(others).collect()
     }
 
-    fn compare(&self, OnServer { decoded, observed, .. }: OnServer<'_>) -> Result<Differences, MemberApplyError> {
-        let mut found = Differences::from_files(files(decoded, observed)?, observed);
-        if observed.lacks_command {
+    fn compare(
+        &self,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        let mut found = PartDifferences::from_files(desired_files(decoded, observed)?, observed);
+        if observed.lacks_etcdctl_wrapper {
             found
                 .drift
-                .note(format!("etcdctl-{}", decoded.member.cluster.name), Kind::Missing);
+                .insert(format!("etcdctl-{}", decoded.member.cluster.name), DriftKind::Missing);
         }
-        if !observed.enabled {
-            found.drift.note(BOOT, Kind::NotEnabled);
+        if !observed.service_is_enabled {
+            found.drift.insert(BOOT_DRIFT_KEY, DriftKind::UnitNotEnabled);
         }
         // Each script that installs the member enables it.
-        found.needs_steps = observed.lacks_command || !observed.enabled;
+        found.needs_install_steps = observed.lacks_etcdctl_wrapper || !observed.service_is_enabled;
         Ok(found)
     }
 
-    fn restart_for_drift(&self, layout: &Layout, key: &str, _: Kind) -> Option<RestartReason> {
+    fn restart_reason_for_drift(&self, layout: &Layout, key: &str, _: DriftKind) -> Option<RestartReason> {
         (key == layout.unit_file().as_str()).then_some(RestartReason::ServiceUnit)
     }
 
     /// Another version or binary has its own reason, so both units get the same one here.
-    fn restart_for_change(&self, before: &Decoded, after: &Decoded) -> Option<RestartReason> {
-        let text = |one: &Decoded| {
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
+        let text = |one: &DecodedMember| {
             let spec = UnitSpec {
                 version: after.version.clone(),
-                ..spec(one, after.layout.guard_file(), Arch::Amd64).ok()?
+                ..unit_spec(one, after.layout.guard_file(), Arch::Amd64).ok()?
             };
             Some(unit::render(&after.layout, &spec))
         };
         (text(before) != text(after)).then_some(RestartReason::ServiceUnit)
     }
 
-    fn stage(&self) -> Stage {
-        Stage::BeforeStart
+    fn install_stage(&self) -> InstallStage {
+        InstallStage::BeforeStart
     }
 
-    fn write(&self, script: Script, on: OnServer<'_>) -> Result<Script, MemberApplyError> {
-        if !on.observed.lacks_command {
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        if !on.observed.lacks_etcdctl_wrapper {
             return Ok(script);
         }
         Ok(script
@@ -91,14 +94,14 @@ impl Part for Unit {
             .line("link_command \"$cluster\""))
     }
 
-    fn removal(&self) -> Option<Removal> {
-        Some(Removal::AfterData(
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval(
             r#"remove_files "$etc/guard" "$etc/founded-empty"; forget_command "$1""#,
         ))
     }
 }
 
-fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, MemberApplyError> {
+fn unit_spec(decoded: &DecodedMember, binary: ServerPath, arch: Arch) -> Result<UnitSpec, MemberApplyError> {
     let (_, server) = decoded.topology.find_server(&decoded.member.server)?;
     Ok(UnitSpec {
         binary,
@@ -112,15 +115,15 @@ fn spec(decoded: &Decoded, binary: ServerPath, arch: Arch) -> Result<UnitSpec, M
 ///
 /// # Errors
 /// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
-fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, MemberApplyError> {
-    let Decoded {
+fn desired_files(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, MemberApplyError> {
+    let DecodedMember {
         member,
         topology,
         layout,
         version,
     } = decoded;
     let (_, server) = topology.find_server(&member.server)?;
-    let executable = binary::executable(member, version, seen)?;
+    let executable = binary::executable_path(member, version, seen)?;
     let endpoint = format!(
         "{}://{}",
         topology.scheme(),
@@ -131,7 +134,7 @@ fn files(decoded: &Decoded, seen: &ObservedMemberServer) -> Result<Vec<DesiredFi
         mode: 0o700,
         contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
     };
-    let spec = spec(decoded, executable, binary::arch(&member.server, seen)?)?;
+    let spec = unit_spec(decoded, executable, binary::server_arch(&member.server, seen)?)?;
     let unit = DesiredFile {
         path: layout.unit_file().to_string(),
         mode: 0o644,

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
-use super::Reached;
+use super::K3sServerBackend;
 use crate::backend::k3s::observe;
-use crate::backend::k3s::server::apply_context::Restart;
+use crate::backend::k3s::server::apply_context::PlannedRestart;
 use crate::backend::k3s::server::errors::K3sApplyError;
-use crate::backend::k3s::server::install::{self, Installed};
-use crate::backend::k3s::server::model::shared;
+use crate::backend::k3s::server::install::{self, K3sInstallation};
+use crate::backend::k3s::server::model::parse_shared_options;
 use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::membership::k3s::step::UnlistedReason;
 use crate::core::membership::k3s::versions::check_upgrade;
@@ -21,11 +21,11 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::parallel::run_on_each_server;
 
 #[async_trait]
-impl member::k3s::K3sFleet for Reached<'_, '_> {
+impl member::k3s::K3sFleet for K3sServerBackend<'_, '_> {
     async fn observe_all_servers(&self) -> ObservedFleet {
-        let cluster = &self.up.server.cluster;
+        let cluster = &self.apply.server.cluster;
         let observed = run_on_each_server(
-            self.up.connections,
+            self.apply.connections,
             &cluster.servers,
             QUERY_TIMEOUT * 3,
             false,
@@ -36,13 +36,17 @@ impl member::k3s::K3sFleet for Reached<'_, '_> {
             .iter()
             .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
         let with_data = reached.filter(|(_, seen)| {
-            seen.holding.data == k3s::DatastoreState::EtcdData
-                && seen.holding.cluster_id.as_deref() == Some(cluster.id())
+            seen.contents.data == k3s::DatastoreState::EtcdData
+                && seen.contents.cluster_id.as_deref() == Some(cluster.id())
         });
-        let shared_options =
-            with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
+        let shared_options = with_data.map(|(name, seen)| {
+            (
+                name.clone(),
+                parse_shared_options(seen.options_yaml.as_deref().unwrap_or_default()),
+            )
+        });
         let shared_options: BTreeMap<_, _> = shared_options.collect();
-        self.last().lender = shared_options.keys().next().cloned();
+        self.lock_last_survey().certificate_source_server = shared_options.keys().next().cloned();
         ObservedFleet {
             servers: observe::to_decision_input(&observed),
             shared_options,
@@ -50,17 +54,17 @@ impl member::k3s::K3sFleet for Reached<'_, '_> {
     }
 
     async fn observe_other_servers(&self) -> Vec<OtherServerState> {
-        let server = self.up.server;
+        let server = self.apply.server;
         let mut looked = run_on_each_server(
-            self.up.connections,
+            self.apply.connections,
             &server.cluster.servers,
             QUERY_TIMEOUT * 3,
             false,
             |_, host| async move { install::observe_installation(&host, server, "").await },
         )
         .await;
-        looked.remove(self.name());
-        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
+        looked.remove(self.server_name());
+        let how = |seen: K3sInstallation| match (seen.is_running(), seen.expired_certificates.is_empty()) {
             (false, _) => OtherServerState::Stopped,
             (true, false) => OtherServerState::CertificatesExpired,
             (true, true) => OtherServerState::Running,
@@ -68,58 +72,66 @@ impl member::k3s::K3sFleet for Reached<'_, '_> {
         looked
             .into_values()
             .flatten()
-            .filter(|seen| !seen.is_nothing())
+            .filter(|seen| !seen.was_never_installed())
             .map(how)
             .collect()
     }
 
     async fn take_bootstrap_permit(&self, holder: &str) -> Result<bool, K3sApplyError> {
-        self.up.take_permit(holder).await
+        self.apply.take_bootstrap_permit(holder).await
     }
 }
 
 #[async_trait]
-impl member::k3s::Backend for Reached<'_, '_> {
+impl member::k3s::Backend for K3sServerBackend<'_, '_> {
     fn etcd_member_count(&self) -> usize {
-        self.up.translation.map_or(0, |all| all.member_addresses().len())
+        self.apply.translation.map_or(0, |all| all.member_addresses().len())
     }
 
     fn desired_shared_options(&self) -> SharedOptions {
-        shared(self.up.configuration)
+        parse_shared_options(self.apply.configuration)
     }
 
-    fn changes_shared_options(&self, seen: &Installed) -> bool {
+    fn changes_shared_options(&self, seen: &K3sInstallation) -> bool {
         seen.configuration
             .as_deref()
-            .is_some_and(|before| shared(before) != self.desired_shared_options())
+            .is_some_and(|before| parse_shared_options(before) != self.desired_shared_options())
     }
 
-    async fn fetch_binary_and_token(&self, seen: &Installed) -> Result<Installed, K3sApplyError> {
-        let cluster = &self.up.server.cluster.name;
-        self.up.check_needs(self.host, seen).await?;
-        let is_asked =
-            self.up.restart == Restart::Triggered || (self.up.restart == Restart::Pending && seen.is_to_renew());
-        if seen.runs() && (is_asked || seen.has_another_program(self.up.left.map(|(_, sum)| sum))) {
-            self.host.run_checked(&install::to_be_restarted(cluster)).await?;
+    async fn fetch_binary_and_token(&self, seen: &K3sInstallation) -> Result<K3sInstallation, K3sApplyError> {
+        let cluster = &self.apply.server.cluster.name;
+        self.apply.check_start_requirements(self.host, seen).await?;
+        let is_asked = self.apply.planned_restart == PlannedRestart::ByRestartTriggers
+            || (self.apply.planned_restart == PlannedRestart::ShownInPlan && seen.needs_restart_to_renew_certs());
+        if seen.is_running()
+            && (is_asked || seen.binary_checksum_differs(self.apply.expected_binary_and_checksum.map(|(_, sum)| sum)))
+        {
+            self.host
+                .run_checked(&install::mark_restart_pending_script(cluster))
+                .await?;
         }
-        let to = &self.program_with_others(seen).await?.version;
-        if let Some(from) = self.up.previous {
-            check_upgrade(from, to, self.up.server.has_etcd()).map_err(|refusal| K3sApplyError::Version {
-                server: self.name().to_owned(),
-                from: from.to_owned(),
-                to: to.clone(),
-                refusal,
+        let to = &self.install_binary_and_await_others(seen).await?.version;
+        if let Some(from) = self.apply.prior_version {
+            check_upgrade(from, to, self.apply.server.has_embedded_etcd()).map_err(|refusal| {
+                K3sApplyError::VersionChangeRefused {
+                    server: self.server_name().to_owned(),
+                    from_version: from.to_owned(),
+                    to_version: to.clone(),
+                    refusal,
+                }
             })?;
         }
-        self.up.fit_token(self.host).await?;
-        if seen.runs() && seen.has_old_guard(cluster) {
-            self.host.run_checked(&install::guard(cluster)).await?;
+        self.apply.update_rotated_token(self.host).await?;
+        if seen.is_running() && seen.has_outdated_guard(cluster) {
+            self.host.run_checked(&install::update_guard_script(cluster)).await?;
         }
         self.observe().await
     }
 
-    async fn check_skew_and_reset_password(&self, seen: &Installed) -> Result<(), K3sApplyError> {
-        self.up.fit_in(seen, &self.program().await?.version).await
+    async fn check_skew_and_reset_password(&self, seen: &K3sInstallation) -> Result<(), K3sApplyError> {
+        self.apply
+            .check_skew_and_reset_password(seen, &self.ensure_binary_installed().await?.version)
+            .await
     }
 
     fn unlisted_reason(&self, survey: &Survey) -> UnlistedReason {
@@ -127,7 +139,7 @@ impl member::k3s::Backend for Reached<'_, '_> {
         let named = |one: &Member| {
             one.name
                 .rsplit_once('-')
-                .is_some_and(|(name, _)| name == self.up.server.node())
+                .is_some_and(|(name, _)| name == self.apply.server.node_name())
         };
         match survey.member_list.own_id {
             None if survey.members.iter().any(named) => UnlistedReason::ListedAtOtherAddress,
@@ -143,14 +155,14 @@ impl member::k3s::Backend for Reached<'_, '_> {
     }
 
     fn is_member_list_unconfirmed(&self) -> bool {
-        self.last().in_doubt
+        self.lock_last_survey().member_list_is_unconfirmed
     }
 
     async fn wait_until_ready(&self) -> Result<(), K3sApplyError> {
-        self.up.until_ready(self.host).await
+        self.apply.wait_until_ready(self.host).await
     }
 
     async fn record_start(&self) -> Result<(), K3sApplyError> {
-        self.up.note_started(self.host).await
+        self.apply.record_start(self.host).await
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::backend::k3s::server::model::{K3sServerModel, configuration, further_options};
+use crate::backend::k3s::server::model::{K3sServerModel, infer_user_config, render_config};
 use crate::config::model::k3s;
 use crate::core::topology::{AddressTranslation, Topology, VirtualAddressPool};
 use crate::plugin::path::Path;
@@ -45,7 +45,7 @@ fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
 fn an_import_finds_the_options_that_were_set() {
     let written = |config: &[(&str, &str)]| {
         let (server, topology) = server(config);
-        configuration(&server, &topology, None).unwrap()
+        render_config(&server, &topology, None).unwrap()
     };
     let config = [
         ("disable", r#"["traefik","servicelb"]"#),
@@ -53,12 +53,12 @@ fn an_import_finds_the_options_that_were_set() {
         ("node-name", "first"),
         ("tls-san", "k3s.example"),
     ];
-    let found = further_options(&written(&config), &written(&[]));
+    let found = infer_user_config(&written(&config), &written(&[]));
     let set = config
         .iter()
         .map(|(option, value)| ((*option).to_owned(), (*value).to_owned()));
     assert_eq!(found, set.collect());
-    assert!(further_options(&written(&[]), &written(&[])).is_empty());
+    assert!(infer_user_config(&written(&[]), &written(&[])).is_empty());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_k3s_config_file_matches_its_snapshot() {
     ]);
     let pool = VirtualAddressPool::parse(k3s::DEFAULT_ADDRESS_POOL).unwrap();
     let all = AddressTranslation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
-    insta::assert_snapshot!(configuration(&server, &topology, Some(&all)).unwrap());
+    insta::assert_snapshot!(render_config(&server, &topology, Some(&all)).unwrap());
 }
 
 #[test]

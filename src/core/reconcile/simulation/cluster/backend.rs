@@ -120,7 +120,7 @@ impl SimulatedClusterBackend<'_> {
     }
 }
 
-/// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
+/// `backend/k3s/cluster/data_ownership.rs`. Each cluster has an authority of its own.
 fn recognize_own_k3s_data(world: &Simulation, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
     let authorities: BTreeMap<String, String> = world
         .machines

@@ -80,7 +80,7 @@ impl Simulation {
         find_outdated_state_evidence(&known, &reached.collect()).is_some()
     }
 
-    /// `backend/etcd/cluster/strangers.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
+    /// `backend/etcd/cluster/unknown_hosts_entries.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
     pub(crate) fn keeps_hosts_file_entry(&self, server: ServerId, known: &ServerSet) -> bool {
         if self.is_k3s || known.contains(&server) {
             return false;

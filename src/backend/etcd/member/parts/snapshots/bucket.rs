@@ -12,9 +12,10 @@ use crate::host::shell::quote;
 use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
 
 /// How long the server may take to write the first object.
-const TRIAL: Duration = Duration::from_secs(180);
-const TRY_BUCKET: &str = include_str!("try_bucket.sh");
-const AS_COPIER: Fragment = Fragment::commands(include_str!("as_copier.sh"), &[TRY_AS_SERVICE_FUNCTION]);
+const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
+const TEST_WRITE_SCRIPT: &str = include_str!("try_bucket.sh");
+const RUN_AS_COPY_SERVICE_SCRIPT: Fragment =
+    Fragment::commands(include_str!("as_copier.sh"), &[TRY_AS_SERVICE_FUNCTION]);
 
 impl BucketModel {
     /// The bucket as this server writes to it.
@@ -42,7 +43,7 @@ impl BucketModel {
     ///
     /// # Errors
     /// If the server could not be asked.
-    pub async fn try_out(
+    pub async fn test_write(
         &self,
         host: &Host,
         cluster: &ClusterModel,
@@ -68,15 +69,15 @@ impl BucketModel {
             .map(|(name, value)| format!("{name}={}\n", quote(&value)))
             .collect();
         let trial = format!(
-            "set -eu; export LC_ALL=C\n{}{ANSWERS}{S3_FUNCTIONS}{TRY_BUCKET}",
+            "set -eu; export LC_ALL=C\n{}{ANSWERS}{S3_FUNCTIONS}{TEST_WRITE_SCRIPT}",
             variables.concat()
         );
         let script = Script::new("writing to the bucket for snapshots")
-            .extend_timeout(TRIAL)
+            .extend_timeout(TEST_WRITE_TIMEOUT)
             .set("trial", trial)
             .set("copier", service_name(layout.cluster()))
             .set("sandbox", sandbox(&[], None).to_string())
-            .include(AS_COPIER);
+            .include(RUN_AS_COPY_SERVICE_SCRIPT);
         host.run_checked(&script).await
     }
 }

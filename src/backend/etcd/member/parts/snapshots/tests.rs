@@ -12,7 +12,7 @@ use crate::host::{ANSWERS, test_shells};
 
 /// A network drive may be mounted at the same place on all servers.
 #[test]
-fn a_folder_belongs_to_one_server() {
+fn a_snapshot_directory_belongs_to_one_server() {
     let folder = tempfile::tempdir().unwrap();
     let shared = folder.path().join("shared");
     let snapshot = shared.join("main-20260131T235959Z-r1.db");
@@ -52,10 +52,10 @@ fn a_folder_belongs_to_one_server() {
 }
 
 /// Each secret begins with this word.
-const SECRET: &str = "hunter2";
+const SECRET_PREFIX: &str = "hunter2";
 
 /// Records the arguments of any program, and runs it. It also plays the store and the metadata service of EC2.
-const RECORDER: &str = r#"#!/bin/sh
+const ARGUMENT_RECORDER_SCRIPT: &str = r#"#!/bin/sh
 program=${0##*/}
 printf '%s\n' "$program $*" >>arguments
 PATH=/usr/bin:/bin
@@ -82,7 +82,7 @@ esac
 "#;
 
 /// A snapshot on the server, and an older one in the bucket.
-const BEFORE: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >requests
+const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >requests
     printf hunter2-own >secret
     echo data >snapshots/main-20260102T000000Z-r2.db
     echo main-20260102T000000Z-r2.db >snapshots/.main.newest
@@ -91,9 +91,9 @@ const BEFORE: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >reques
 ";
 
 /// Makes the folder `tools`, in which each program of the system is the recorder.
-fn record_programs(root: &Path) {
+fn install_argument_recorder(root: &Path) {
     let (recorder, tools) = (root.join("recorder"), root.join("tools"));
-    fs::write(&recorder, RECORDER).unwrap();
+    fs::write(&recorder, ARGUMENT_RECORDER_SCRIPT).unwrap();
     fs::set_permissions(&recorder, fs::Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(&tools).unwrap();
     let programs = fs::read_dir("/usr/bin").unwrap().chain(fs::read_dir("/bin").unwrap());
@@ -158,13 +158,16 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
 #[test]
 fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
     let folder = tempfile::tempdir().unwrap();
-    record_programs(folder.path());
+    install_argument_recorder(folder.path());
     let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     for access_key in [Some("id"), None] {
         for (script, last) in bucket_scripts(access_key) {
             for shell in test_shells() {
                 let mut command = Command::new(shell[0]);
-                command.args(&shell[1..]).arg("-c").arg(format!("{BEFORE}{script}"));
+                command
+                    .args(&shell[1..])
+                    .arg("-c")
+                    .arg(format!("{FIXTURE_SETUP_SCRIPT}{script}"));
                 let output = command.current_dir(folder.path()).output().unwrap();
                 assert!(
                     output.status.success() && output.stderr.is_empty(),
@@ -175,7 +178,12 @@ fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
                 let has_token = requests.contains("x-amz-security-token: hunter2-token");
                 assert_eq!(has_token, access_key.is_none(), "{shell:?}: {requests}");
                 // The signature takes the secret as hexadecimal digits, and as octal ones under the two masks of HMAC.
-                let forms = [SECRET, "68756e74657232", r"\136\103\130\102", r"\064\051\062\050"];
+                let forms = [
+                    SECRET_PREFIX,
+                    "68756e74657232",
+                    r"\136\103\130\102",
+                    r"\064\051\062\050",
+                ];
                 let arguments = read("arguments");
                 assert!(arguments.contains("curl --disable"), "{shell:?}: {arguments}");
                 for line in arguments.lines() {

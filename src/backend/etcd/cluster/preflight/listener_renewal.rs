@@ -1,0 +1,37 @@
+//! Keeps the preflight's listeners alive. Each ends by itself 45 s after its last renewal, so a run that is killed leaves none on a member's port.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use crate::host::{Host, Script};
+
+/// Most preflights are over before the first renewal. A slow server has the rest of the listener's life for each.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The renewals end when this is dropped.
+#[derive(Default)]
+pub(super) struct ListenerRenewals(Mutex<JoinSet<()>>);
+
+impl ListenerRenewals {
+    pub(super) fn start_renewing(&self, host: Host, unit: &str) {
+        let script = Script::new("renewing the preflight's listener")
+            .set("unit", unit)
+            .line("service_renew \"$unit\"");
+        let renew = async move {
+            loop {
+                tokio::time::sleep(RENEWAL_INTERVAL).await;
+                // The server's own step may be the slow one.
+                if let Err(error) = host.run_in_separate_shell(&script).await {
+                    tracing::debug!(%error, "the preflight's listener was not renewed");
+                }
+            }
+        };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).spawn(renew);
+    }
+
+    pub(super) fn stop_all(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+    }
+}

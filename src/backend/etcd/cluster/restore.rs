@@ -1,0 +1,107 @@
+//! Reads the snapshot that a cluster is founded from, and brings it to every server before any permit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::{ClusterName, Topology};
+use crate::etcd::restore::{RestoreInstructions, snapshot_upload_dir};
+use crate::etcd::snapshot::SnapshotInfo;
+use crate::fleet::servers::connections::Connections;
+use crate::host::{Host, Script, Upload};
+use crate::store::stores::{FetchedSnapshot, Stores};
+
+/// A snapshot that a cluster is founded from.
+pub(crate) struct BootstrapSnapshot {
+    snapshot: FetchedSnapshot,
+    bump_revision: Option<u64>,
+}
+
+impl BootstrapSnapshot {
+    /// Reads the cluster's snapshot, all of it; `None` if it has none.
+    ///
+    /// # Errors
+    /// If it is damaged, cut off, or something else.
+    pub(crate) async fn fetch(stores: &Stores, cluster: &ClusterModel) -> Result<Option<Self>, String> {
+        let Some(restore) = &cluster.restore else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            snapshot: stores
+                .fetch(&restore.snapshot_file)
+                .await
+                .map_err(|error| error.to_string())?,
+            bump_revision: restore.bump_revision.filter(|bump| *bump > 0),
+        }))
+    }
+
+    pub(crate) fn snapshot_info(&self) -> &SnapshotInfo {
+        &self.snapshot.snapshot_info
+    }
+
+    /// The instructions for restoring that the servers get.
+    pub(super) fn restore_instructions(&self, cluster: &ClusterModel, topology: &Topology) -> RestoreInstructions {
+        RestoreInstructions {
+            token: cluster.token().to_owned(),
+            snapshot_path: remote_snapshot_path(topology.cluster_name()),
+            bump_revision: self.bump_revision,
+            min_minor_version: self.snapshot.snapshot_info.min_minor_version(),
+            starts_as_only_member: false,
+        }
+    }
+
+    /// Brings the file to all servers at once; where it is already it stays. Returns the servers that it could not be brought to.
+    pub(super) async fn upload_to_all_servers(
+        &self,
+        connections: &Connections,
+        cluster: &ClusterModel,
+        within: Duration,
+    ) -> BTreeMap<String, String> {
+        let Ok(name) = ClusterName::parse(&cluster.name) else {
+            return BTreeMap::new();
+        };
+        let brought = cluster.servers.iter().map(|(server, model)| {
+            let name = &name;
+            async move {
+                let brought = async {
+                    let host = connections
+                        .connect(model, within, false)
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    upload_snapshot(&host, name, &self.snapshot).await
+                };
+                Some((server.clone(), brought.await.err()?))
+            }
+        });
+        join_all(brought).await.into_iter().flatten().collect()
+    }
+}
+
+/// Brings a snapshot to [`remote_snapshot_path`] on a server, unless it is there.
+pub(super) async fn upload_snapshot(
+    host: &Host,
+    cluster: &ClusterName,
+    snapshot: &FetchedSnapshot,
+) -> Result<(), String> {
+    // The snapshot and the restored data may be on the same disk.
+    let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;
+    let prepare = Script::new("making room for the snapshot")
+        .set("folder", snapshot_upload_dir(cluster))
+        .set("needed", needed.to_string())
+        .line(include_str!("make_room.sh"));
+    host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
+    let upload = Upload {
+        local_path: snapshot.file.clone(),
+        remote_path: remote_snapshot_path(cluster),
+        mode: 0o600,
+        sha256: snapshot.snapshot_info.sha256.clone(),
+        skip_if_present: true,
+    };
+    host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) fn remote_snapshot_path(cluster: &ClusterName) -> String {
+    format!("{}/snapshot.db", snapshot_upload_dir(cluster))
+}

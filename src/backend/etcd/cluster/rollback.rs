@@ -1,0 +1,214 @@
+//! Performs the steps of a rollback. [`crate::core::reconcile::roll_back`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
+use super::restore::{self, remote_snapshot_path};
+use super::servers::{add_bootstrap_permit_steps, observe};
+use super::survivor::{self, RecoveryBackend};
+use crate::config::model::server::ServerModel;
+use crate::core::membership::recovery::ObservedServer;
+use crate::core::membership::rollback::{
+    InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
+};
+use crate::core::reconcile::cleanup::ServerFailure;
+use crate::core::reconcile::roll_back::Backend;
+use crate::core::topology::Topology;
+use crate::etcd::binary;
+use crate::etcd::config::{READ_CONFIG_FUNCTIONS, effective_quota_bytes};
+use crate::etcd::restore::{DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision};
+use crate::etcd::version::Version;
+use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
+use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, Script};
+use crate::store::stores::FetchedSnapshot;
+
+const ROLLBACK_FACTS_SCRIPT: Fragment = Fragment::commands(
+    include_str!("rollback_facts.sh"),
+    &[
+        PRIVILEGE_FUNCTIONS,
+        READ_CONFIG_FUNCTIONS,
+        binary::BINARY_VERSION_FUNCTIONS,
+        RESTORE_DATA_FUNCTION,
+        DATABASE_STATUS_FUNCTION,
+    ],
+);
+const RESTORE_BESIDE_DATA_SCRIPT: Fragment = Fragment::commands(
+    include_str!("restore_beside.sh"),
+    &[MOUNT_FUNCTIONS, RESTORE_DATA_FUNCTION],
+);
+/// No cluster comes near this revision, and a billion more still fits into etcd's.
+const MAX_PLAUSIBLE_REVISION: i64 = 1 << 60;
+
+pub(crate) struct RollbackBackend<'a> {
+    /// The old cluster, with the planned servers at their planned addresses.
+    pub recovery: RecoveryBackend<'a>,
+    /// The servers that get new addresses, at their old ones.
+    pub old_machines: BTreeMap<String, ServerModel>,
+    pub planned_topology: &'a Topology,
+    pub snapshot: &'a FetchedSnapshot,
+}
+
+fn render_record(record: &RollbackRecord) -> String {
+    format!(
+        "token={}\nsha256={}\nold-revision={}\nfirst={}",
+        record.token, record.snapshot_sha256, record.old_revision, record.first_server
+    )
+}
+
+fn is_plausible_revision(revision: &i64) -> bool {
+    (0..MAX_PLAUSIBLE_REVISION).contains(revision)
+}
+
+fn parse_server_facts(output: &Output) -> RollbackServerFacts {
+    let recorded = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
+    let record = || {
+        Some(RollbackRecord {
+            token: recorded("token")?,
+            snapshot_sha256: recorded("sha256")?,
+            old_revision: recorded("old-revision")?.parse().ok().filter(is_plausible_revision)?,
+            first_server: recorded("first")?,
+        })
+    };
+    let version = output.value("version").and_then(|text| Version::parse(text).ok());
+    let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
+    RollbackServerFacts {
+        installed: version.map(|version| InstalledMember {
+            minor_version: version.major_minor().1,
+            quota_bytes: effective_quota_bytes(output.value("quota")),
+        }),
+        free_bytes: free.map(|kib| kib.saturating_mul(1024)),
+        stopped_member_revision: database_revision(output).filter(is_plausible_revision),
+        record: record(),
+        old_machine_has_data: false,
+    }
+}
+
+impl RollbackBackend<'_> {
+    fn cluster_name(&self) -> &str {
+        &self.recovery.prior_cluster.name
+    }
+
+    fn revision_bump(&self, record: &RollbackRecord) -> u64 {
+        record.new_revision().abs_diff(self.snapshot.snapshot_info.revision)
+    }
+
+    async fn run_on_server(&self, server: &str, script: &Script) -> Result<Output, String> {
+        let host = self.recovery.connect(server).await?;
+        host.run_checked(script).await.map_err(|error| error.to_string())
+    }
+
+    /// The servers whose old machines still have data of the cluster with this token.
+    async fn old_machines_with_data(&self, token: &str) -> BTreeSet<String> {
+        let RecoveryBackend {
+            connections,
+            topology,
+            connect_timeout,
+            ..
+        } = self.recovery;
+        let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
+        let observed = run_on_each_server(connections, &self.old_machines, connect_timeout, false, look).await;
+        let with_data = observed.into_iter().filter_map(|(name, seen)| {
+            let holding = seen.ok()?.contents;
+            (holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token)).then_some(name)
+        });
+        with_data.collect()
+    }
+}
+
+#[async_trait]
+impl Backend for RollbackBackend<'_> {
+    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers {
+        let RecoveryBackend {
+            connections,
+            prior_cluster,
+            connect_timeout,
+            ..
+        } = self.recovery;
+        let mut planned = prior_cluster.servers.clone();
+        planned.retain(|name, _| !rollback.lost_servers.contains(name));
+        let look = |name, host: Host| async move {
+            let script = Script::new("checking whether the server can take the snapshot")
+                .set("cluster", &prior_cluster.name)
+                .set("name", name);
+            Ok(parse_server_facts(
+                &host.run_checked(&script.include(ROLLBACK_FACTS_SCRIPT)).await?,
+            ))
+        };
+        let (mut servers, looked, old_machines) = tokio::join!(
+            self.recovery.observe_servers(&rollback.new_token, None),
+            run_on_each_server(connections, &planned, connect_timeout, false, look),
+            self.old_machines_with_data(&rollback.old_token)
+        );
+        let mut facts = BTreeMap::new();
+        for (name, outcome) in looked {
+            match outcome {
+                Ok(mut seen) => {
+                    seen.old_machine_has_data = old_machines.contains(&name);
+                    facts.insert(name, seen);
+                }
+                Err(error) => drop(servers.insert(name, ObservedServer::Unreachable(error.to_string()))),
+            }
+        }
+        for seen in servers.values_mut() {
+            if let ObservedServer::Reachable(holding) = seen {
+                holding.revision = holding.revision.filter(is_plausible_revision);
+            }
+        }
+        ObservedServers { servers, facts }
+    }
+
+    async fn upload_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
+        let host = self.recovery.connect(&record.first_server).await?;
+        restore::upload_snapshot(&host, self.planned_topology.cluster_name(), self.snapshot).await
+    }
+
+    async fn restore_snapshot(&self, record: &RollbackRecord) -> Result<(), String> {
+        let script = self
+            .recovery
+            .data_rebuild_script("restoring the snapshot", &record.token);
+        let script =
+            self.recovery
+                .set_single_member_variables(script, &record.first_server, self.revision_bump(record))?;
+        let script = script
+            .set("snapshot", remote_snapshot_path(self.planned_topology.cluster_name()))
+            .include(RESTORE_BESIDE_DATA_SCRIPT);
+        let output = self.run_on_server(&record.first_server, &script).await?;
+        self.recovery.record_skipped_revision_bump(&output);
+        Ok(())
+    }
+
+    async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure> {
+        let path = format!("/etc/etcd/{}/rollback", self.cluster_name());
+        let record = root_only_file(path, &render_record(&steps.record));
+        self.recovery
+            .fence_members(&steps.servers_to_stop, &steps.record.token, Some(&record))
+            .await
+    }
+
+    async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String> {
+        let script = self
+            .recovery
+            .data_rebuild_script("starting the member with the snapshot's data", &record.token)
+            .include(RESTORE_DATA_FUNCTION)
+            .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
+            .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")
+            .line(include_str!("go_on.sh"));
+        self.run_on_server(&record.first_server, &script).await?;
+        survivor::wait_for_leader(&self.recovery, &record.first_server).await
+    }
+
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String> {
+        let order = RestoreInstructions {
+            token: record.token.clone(),
+            snapshot_path: remote_snapshot_path(self.planned_topology.cluster_name()),
+            bump_revision: Some(self.revision_bump(record)),
+            min_minor_version: self.snapshot.snapshot_info.min_minor_version(),
+            starts_as_only_member: true,
+        };
+        let script = Script::new("permitting the member to start with the snapshot")
+            .set("directory", format!("/etc/etcd/{}", self.cluster_name()));
+        let script = add_bootstrap_permit_steps(script, self.planned_topology, &record.token, Some(&order));
+        self.run_on_server(&record.first_server, &script).await.map(drop)
+    }
+}

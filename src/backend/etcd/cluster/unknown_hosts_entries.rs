@@ -1,0 +1,86 @@
+//! Names in the hosts files that are of no server of the state. A newer state may have added their members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::OBSERVE_CONNECT_TIMEOUT;
+use super::cleanup::PriorCluster;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::outdated_state::keeps_hosts_file_entry;
+use crate::core::topology::{ServerName, Topology};
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::survey::survey_for_member;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::host::Script;
+use crate::host::hosts_file::{self, BlockEntry};
+
+/// Those of these names that have to stay. The members are asked only if a name is in the cluster's domain, and of no server of `topology`.
+pub(crate) async fn host_names_to_keep(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    names: BTreeSet<String>,
+) -> BTreeSet<String> {
+    let domain = format!(".{}", topology.domain().as_str());
+    let server = |name: &str| ServerName::parse(name.strip_suffix(&domain)?).ok();
+    let mut strangers = names;
+    strangers.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
+    if strangers.is_empty() {
+        return strangers;
+    }
+    let survey = match client_with_borrowed_certificate(connections, cluster, topology, OBSERVE_CONNECT_TIMEOUT).await {
+        Ok(etcd_client) => survey_for_member(&etcd_client, "", None, topology).await,
+        Err(_) => None,
+    };
+    let list = survey.map(|survey| survey.member_list);
+    strangers.retain(|name| server(name).is_some_and(|server| keeps_hosts_file_entry(server.as_str(), list.as_ref())));
+    strangers
+}
+
+/// The lines that stay in the block of each server of `cluster`, beside those of its view.
+pub(super) async fn hosts_lines_to_keep(
+    connections: &Connections,
+    (cluster, topology): (&ClusterModel, &Topology),
+    before: &PriorCluster,
+    within: Duration,
+) -> BTreeMap<String, Vec<String>> {
+    let script = &hosts_file::with_block_marks(Script::new("reading the cluster's names"), topology.cluster_name())
+        .line(hosts_file::REPORT_BLOCK_SCRIPT);
+    let told = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
+        host.run_checked(script).await
+    })
+    .await;
+    let own = topology.servers_by_stable_name();
+    let names = told
+        .values()
+        .flatten()
+        .flat_map(BlockEntry::parse_all)
+        .map(|line| line.member_host_name.to_owned());
+    let names = names.filter(|name| !own.contains_key(name.as_str())).collect();
+    let kept = host_names_to_keep(connections, &before.cluster, &before.topology, names).await;
+    let render = |line: BlockEntry<'_>| {
+        let address: IpAddr = line
+            .address
+            .parse()
+            .ok()
+            .filter(|_| kept.contains(line.member_host_name))?;
+        let is_plain = |name: &&str| {
+            name.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        };
+        let name = line
+            .dns_name
+            .filter(is_plain)
+            .map(|name| format!(" # {name}"))
+            .unwrap_or_default();
+        Some(format!("{address} {}{name}", line.member_host_name))
+    };
+    let reached = told
+        .iter()
+        .filter_map(|(server, told)| Some((server, told.as_ref().ok()?)));
+    reached
+        .map(|(server, told)| (server.clone(), BlockEntry::parse_all(told).filter_map(render).collect()))
+        .collect()
+}

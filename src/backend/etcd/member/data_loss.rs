@@ -1,0 +1,32 @@
+//! Whether a member that finds no cluster would wait in vain.
+
+use super::apply_context::MemberApply;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::wal::HAS_WAL_FUNCTION;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::host::{Script, missing_mount};
+
+/// A server without a configuration may have a volume with data at the place that this member has for its own.
+const FIND_MEMBER_DATA_SCRIPT: &str = r#"locate_data "$cluster"
+if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
+
+impl MemberApply<'_> {
+    /// Whether all servers of the cluster answer, and none has a member's data or lacks its disk.
+    pub(super) async fn is_all_data_lost(&self) -> bool {
+        let script = &Script::new("looking for the cluster's data")
+            .set("cluster", &self.member.cluster.name)
+            .set("own", self.layout.data_dir().as_str())
+            .include(HAS_WAL_FUNCTION)
+            .include(READ_CONFIG_FUNCTIONS)
+            .include(missing_mount::SHELL_FUNCTIONS)
+            .line(FIND_MEMBER_DATA_SCRIPT);
+        let servers = &self.member.cluster.servers;
+        let seen = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
+            host.run_checked(script).await
+        });
+        let seen = seen.await;
+        seen.values()
+            .all(|seen| seen.as_ref().is_ok_and(|output| output.value("data").is_none()))
+    }
+}

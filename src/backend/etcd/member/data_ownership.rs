@@ -1,0 +1,130 @@
+//! Performs the steps that recognise a member's own data. [`crate::core::membership::member`] decides.
+
+use std::time::Duration;
+
+use super::apply_context::MemberApply;
+use super::binary;
+use super::errors::MemberApplyError;
+use super::observation::ObservedMemberServer;
+use super::observe::{self, ObserveOptions};
+use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT};
+use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, OwnershipEvidence};
+use crate::etcd::metrics::active_peers_by_member;
+use crate::etcd::restore;
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
+use crate::fleet::servers::parallel::root_only_file;
+use crate::host::{Host, MOUNT_FUNCTIONS, Script};
+
+/// How long the member's previous machine may take to answer. It is usually gone.
+const OLD_MACHINE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Data that a server had without the cluster's token, and that was accepted by its IDs.
+#[derive(Clone, Copy)]
+pub(crate) struct AcceptedData {
+    pub ids: ClusterAndMemberId,
+    /// Whether it came from another machine, and no quorum could tell whether it is stale.
+    pub may_be_stale: bool,
+    /// Read only for data that is unconfirmed, and only if etcd's tools are there.
+    pub revision: Option<i64>,
+}
+
+impl MemberApply<'_> {
+    /// The IDs that its data should have. A member that is not in the state may be a founder.
+    pub(super) fn expected_ids(&self) -> Option<ClusterAndMemberId> {
+        self.prior.ids.or_else(|| {
+            let (member, cluster) = self.bootstrap_ids();
+            Some(ClusterAndMemberId {
+                cluster_id: cluster?.0,
+                member_id: member?.0,
+            })
+        })
+    }
+
+    pub(super) async fn query_data_ownership(
+        &self,
+        seen: &ObservedMemberServer,
+        survey: Option<&Survey>,
+    ) -> Result<OwnershipEvidence, MemberApplyError> {
+        let id = seen.ids_in_data.map(|ids| ids.member_id);
+        let member_runs_elsewhere = self.runs_on_previous_machine(id).await;
+        let (Some(survey), Some(id)) = (survey, id) else {
+            return Ok(OwnershipEvidence {
+                cluster_id: None,
+                member_runs_elsewhere,
+            });
+        };
+        let others = survey
+            .healthy_statuses
+            .keys()
+            .filter_map(|id| survey.servers_by_member_id.get(id).cloned());
+        let others: Vec<String> = others.collect();
+        let connected = active_peers_by_member(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
+        Ok(OwnershipEvidence {
+            cluster_id: survey.healthy_statuses.values().next().map(|status| status.cluster_id),
+            member_runs_elsewhere: member_runs_elsewhere
+                || survey.leader_id == id
+                || connected.values().any(|peers| peers.contains(&id)),
+        })
+    }
+
+    /// Without a quorum at the new addresses, the whole cluster may still run at the old ones.
+    async fn runs_on_previous_machine(&self, id: Option<u64>) -> bool {
+        let Some(server) = &self.prior.server_at_old_address else {
+            return false;
+        };
+        let Ok(host) = self
+            .connections
+            .connect(server, OLD_MACHINE_CONNECT_TIMEOUT, false)
+            .await
+        else {
+            return false;
+        };
+        let look = ObserveOptions {
+            read_member_id_from_wal: true,
+            ..ObserveOptions::default()
+        };
+        let seen = observe::observe(&host, self.member, self.layout, look).await;
+        seen.is_ok_and(|seen| seen.service == MemberServiceState::Running && seen.member_id_in_data == id)
+    }
+
+    /// Gives the data to the member's user, and then writes the token: a run that is cut off in between begins again.
+    pub(super) async fn write_cluster_token(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+        has_quorum: bool,
+    ) -> Result<Option<AcceptedData>, MemberApplyError> {
+        let (layout, token) = (self.layout, self.member.cluster.token());
+        let may_be_stale = seen.has_data_without_token() && !has_quorum;
+        let mut script = Script::new("writing the cluster's token again")
+            .timeout(self.time_remaining())
+            .set("data", layout.data_dir().as_str())
+            .set("user", layout.user_name())
+            .set("directory", layout.etc_dir().as_str())
+            .set("pki", layout.pki_dir().as_str())
+            .set("unit", layout.unit_name())
+            .include(MOUNT_FUNCTIONS)
+            .include(CREATE_USER_AND_DIRS_SCRIPT)
+            .set("is_down", "")
+            .include(PREPARE_DATA_DIR_SCRIPT);
+        if may_be_stale {
+            let program = binary::executable_path(self.member, self.version, seen)?;
+            let folder = program.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
+            script = script
+                .set("tool", format!("{folder}/{}", restore::restore_tool_name(self.version)))
+                .include(restore::DATABASE_STATUS_FUNCTION)
+                .line("tell_database_status");
+        }
+        if has_quorum {
+            script = script.write_file(&root_only_file(layout.bootstrapped_marker().to_string(), token));
+        }
+        let script = script.write_file(&root_only_file(format!("{}/token", layout.etc_dir()), token));
+        let output = host.run_checked(&script).await?;
+        let ids = seen.ids_in_data.filter(|_| seen.data == DataDirState::MemberData);
+        Ok(ids.map(|ids| AcceptedData {
+            ids,
+            may_be_stale,
+            revision: restore::database_revision(&output),
+        }))
+    }
+}

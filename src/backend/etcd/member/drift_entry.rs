@@ -1,0 +1,224 @@
+//! How one part of a member differs from what the last apply left: a code for decisions, and a text for readers. Both are in the attribute
+//! `drift`, as `code` or `code: text`. PURE.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The key of the member's process, in `drift`.
+pub(super) const PROCESS_DRIFT_KEY: &str = "process";
+
+/// A kind of drift. Plans and deletes decide by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DriftKind {
+    /// A file or folder is not there.
+    Missing,
+    /// A file has other contents, another mode or another owner.
+    Differs,
+    /// A file is there that is to be gone.
+    ShouldNotExist,
+    BinaryMissing,
+    BinaryDiffers,
+    /// The program can be changed by another user than root.
+    BinaryWritableByNonRoot,
+    /// The process runs another program than the one that is installed.
+    RunningProcessDiffers,
+    /// A certificate or its key is not there.
+    CertificateMissing,
+    /// The certificate of an authority is another one.
+    CaCertificateDiffers,
+    /// A certificate has to be issued again.
+    CertificateNeedsRenewal,
+    /// The list of revoked certificates is another one, or is not there.
+    RevocationListDiffers,
+    /// A service or timer does not start at boot.
+    UnitNotEnabled,
+    /// A timer does not run.
+    UnitStopped,
+    /// The data directory has no data of a member.
+    NoMemberData,
+    /// Nothing is mounted at a mount point for the data.
+    DataDiskNotMounted,
+    /// The server has a member's data and no token, as a new machine with the volume of an old one.
+    TokenMissing,
+    /// The cluster's member list does not have the member.
+    RemovedFromMemberList,
+    /// The cluster's member list has another peer URL of the member.
+    ListedPeerUrlDiffers,
+    /// The data is that of another server's member.
+    CopiedData,
+    /// The member belongs to another object of Terraform's.
+    OwnedByOtherResource,
+    /// The server could not be reached when the member was to be changed.
+    ServerUnreachable,
+    /// The member still runs as its foreign service.
+    NotAdopted,
+    /// The change from the foreign service was begun, and did not end.
+    AdoptionUnfinished,
+}
+
+impl DriftKind {
+    pub(crate) const ALL: [Self; 23] = [
+        Self::Missing,
+        Self::Differs,
+        Self::ShouldNotExist,
+        Self::BinaryMissing,
+        Self::BinaryDiffers,
+        Self::BinaryWritableByNonRoot,
+        Self::RunningProcessDiffers,
+        Self::CertificateMissing,
+        Self::CaCertificateDiffers,
+        Self::CertificateNeedsRenewal,
+        Self::RevocationListDiffers,
+        Self::UnitNotEnabled,
+        Self::UnitStopped,
+        Self::NoMemberData,
+        Self::DataDiskNotMounted,
+        Self::TokenMissing,
+        Self::RemovedFromMemberList,
+        Self::ListedPeerUrlDiffers,
+        Self::CopiedData,
+        Self::OwnedByOtherResource,
+        Self::ServerUnreachable,
+        Self::NotAdopted,
+        Self::AdoptionUnfinished,
+    ];
+
+    /// Its code. Never changed: it is in the states of users.
+    fn code(self) -> &'static str {
+        match self {
+            Self::Missing => "missing",
+            Self::Differs => "differs",
+            Self::ShouldNotExist => "not-wanted",
+            Self::BinaryMissing => "program-missing",
+            Self::BinaryDiffers => "program-differs",
+            Self::BinaryWritableByNonRoot => "program-writable",
+            Self::RunningProcessDiffers => "process-differs",
+            Self::CertificateMissing => "certificate-missing",
+            Self::CaCertificateDiffers => "certificate-differs",
+            Self::CertificateNeedsRenewal => "certificate-due",
+            Self::RevocationListDiffers => "revocation-list",
+            Self::UnitNotEnabled => "not-enabled",
+            Self::UnitStopped => "stopped",
+            Self::NoMemberData => "no-data",
+            Self::DataDiskNotMounted => "not-mounted",
+            Self::TokenMissing => "token-missing",
+            Self::RemovedFromMemberList => "removed",
+            Self::ListedPeerUrlDiffers => "other-peer-url",
+            Self::CopiedData => "copied",
+            Self::OwnedByOtherResource => "other-object",
+            Self::ServerUnreachable => "unreached",
+            Self::NotAdopted => "not-adopted",
+            Self::AdoptionUnfinished => "adoption-begun",
+        }
+    }
+
+    /// An explanation, if the code needs one.
+    fn default_description(self) -> Option<&'static str> {
+        Some(match self {
+            Self::BinaryWritableByNonRoot => "a user other than root can modify the binary",
+            Self::UnitNotEnabled => "the unit is not enabled, so it does not start at boot",
+            Self::NoMemberData => "the data directory holds no member data",
+            Self::DataDiskNotMounted => "the disk for the member's data is not mounted",
+            Self::TokenMissing => {
+                "the token file is missing; an apply writes it again if the data belongs to this member"
+            }
+            Self::RemovedFromMemberList => "the member is no longer in the cluster's member list",
+            Self::OwnedByOtherResource => {
+                "a different Terraform resource owns this member: a run was killed, or two states manage the member"
+            }
+            Self::ServerUnreachable => "the server could not be reached, so it does not have the latest changes yet",
+            Self::NotAdopted => "this service still runs the member, which has not been adopted yet",
+            Self::AdoptionUnfinished => "the adoption of the member from this service was started, and is not finished",
+            _ => return None,
+        })
+    }
+
+    /// The kind whose code begins a value of the attribute.
+    pub(crate) fn from_drift_value(value: &str) -> Option<Self> {
+        let code = value.split_once(": ").map_or(value, |(code, _)| code);
+        Self::ALL.into_iter().find(|kind| kind.code() == code)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DriftEntry {
+    kind: DriftKind,
+    /// In the place of the kind's own text.
+    detail: Option<String>,
+}
+
+impl DriftEntry {
+    pub(crate) fn with_detail(kind: DriftKind, detail: impl Into<String>) -> Self {
+        Self {
+            kind,
+            detail: Some(detail.into()),
+        }
+    }
+}
+
+impl From<DriftKind> for DriftEntry {
+    fn from(kind: DriftKind) -> Self {
+        Self { kind, detail: None }
+    }
+}
+
+impl fmt::Display for DriftEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.kind.code())?;
+        match self.detail.as_deref().or(self.kind.default_description()) {
+            Some(text) => write!(f, ": {text}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// All differences of a member, by file or part.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Drift(BTreeMap<String, DriftEntry>);
+
+impl Drift {
+    pub(crate) fn insert(&mut self, part: impl Into<String>, difference: impl Into<DriftEntry>) {
+        self.0.insert(part.into(), difference.into());
+    }
+
+    pub(super) fn extend(&mut self, others: Self) {
+        self.0.extend(others.0);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn kinds(&self) -> impl Iterator<Item = (&str, DriftKind)> {
+        self.0.iter().map(|(part, one)| (part.as_str(), one.kind))
+    }
+
+    /// Each part, with its code and text.
+    pub(crate) fn into_attribute_entries(self) -> impl Iterator<Item = (String, String)> {
+        self.0.into_iter().map(|(part, one)| (part, one.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_drift_kind_is_parsed_back_from_its_text() {
+        for kind in DriftKind::ALL {
+            for one in [
+                DriftEntry::from(kind),
+                DriftEntry::with_detail(kind, "is etcd 3.5.1: no, \"it\" is"),
+            ] {
+                assert_eq!(DriftKind::from_drift_value(&one.to_string()), Some(kind), "{one}");
+            }
+        }
+        assert_eq!(DriftEntry::from(DriftKind::Differs).to_string(), "differs");
+        assert_eq!(
+            DriftEntry::from(DriftKind::NoMemberData).to_string(),
+            "no-data: the data directory holds no member data"
+        );
+        assert_eq!(DriftKind::from_drift_value("of-tomorrow: and more"), None);
+        assert_eq!(DriftKind::from_drift_value("holds no data of a member"), None);
+    }
+}

@@ -1,0 +1,75 @@
+//! Entries in a member's log that the next version of etcd can't read.
+
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
+use super::file::DesiredFile;
+use super::observation::ObservedMemberServer;
+use super::parts::unit::guard_file;
+use crate::etcd::version::{MinorVersion, Version};
+use crate::fleet::servers::parallel::root_only_file;
+use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, Script};
+
+const FIND_OLD_LOG_ENTRIES_SCRIPT: Fragment =
+    Fragment::commands(include_str!("old_entries.sh"), &[PRIVILEGE_FUNCTIONS]);
+
+impl MemberApply<'_> {
+    /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
+    /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
+    /// "unmarshal should never fail").
+    pub(super) async fn has_pre_3_6_log_entries(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<bool, MemberApplyError> {
+        if self.version.minor() < MinorVersion::V3_7 {
+            return Ok(false);
+        }
+        let runs = match &seen.last_run_version {
+            Some(last) => Some(last.clone()),
+            None => Box::pin(self.running_version()).await,
+        };
+        // Where nothing says which version it is, the log does.
+        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(MinorVersion::V3_6)) {
+            return Ok(false);
+        }
+        let script = Script::new("looking for old entries in the member's log")
+            .timeout(self.time_remaining())
+            .set("user", self.layout.user_name())
+            .set("data", self.layout.data_dir().as_str())
+            .include(FIND_OLD_LOG_ENTRIES_SCRIPT);
+        Ok(host.run_checked(&script).await?.value("old-entries").is_some())
+    }
+
+    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
+    pub(super) async fn restart_for_raft_snapshot(
+        &self,
+        host: &Host,
+        seen: &ObservedMemberServer,
+    ) -> Result<ObservedMemberServer, MemberApplyError> {
+        let before = seen.configuration.as_deref().unwrap_or_default();
+        let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
+        let file = DesiredFile {
+            path: self.layout.raft_snapshot_config_file().to_string(),
+            mode: 0o640,
+            contents: lines
+                .chain(["snapshot-count: 1"])
+                .map(|line| format!("{line}\n"))
+                .collect::<String>()
+                .into(),
+        };
+        let pending = root_only_file(self.layout.restart_pending_marker().to_string(), "");
+        let script = Script::new("having the member write a raft snapshot")
+            .timeout(self.time_remaining())
+            .set("unit", self.layout.unit_name())
+            .set("data", self.layout.data_dir().as_str())
+            .set("pending", self.layout.restart_pending_marker().as_str())
+            .write_file(&pending);
+        let script = file.add_write_steps(
+            guard_file(self.layout).add_write_steps(script, self.layout),
+            self.layout,
+        );
+        host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
+        Box::pin(self.has_v2_traces(host, seen, true)).await?;
+        Ok(self.observe(host).await?)
+    }
+}

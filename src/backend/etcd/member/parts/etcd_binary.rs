@@ -1,0 +1,110 @@
+//! The etcd binary, and the process that runs it. [`crate::backend::etcd::member::binary`] brings the binary to the server.
+
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind, PROCESS_DRIFT_KEY};
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::MemberServiceState;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::etcd::layout::Layout;
+
+pub(super) struct BinaryPart;
+
+impl MemberPart for BinaryPart {
+    fn source_attributes(&self) -> Vec<&'static str> {
+        vec![MEMBER.version().as_str(), MEMBER.binary().as_str()]
+    }
+
+    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let (DecodedMember { member, version, .. }, seen) = (on.decoded, on.observed);
+        let executable = binary::executable_path(member, version, seen)?;
+        let Some(apply) = on.apply_inputs else {
+            return Ok(PartDifferences::from_drift(detect_binary_drift(
+                on,
+                executable.as_str(),
+            )));
+        };
+        // An apply compares with the planned binary, where a refresh has the one of the state.
+        let other_version = seen
+            .running_version
+            .as_ref()
+            .is_some_and(|runs| *runs != version.to_string());
+        let other_binary = seen.unexpected_executable(executable.as_str()).is_some()
+            || apply.expected_binary.running_binary_differs(seen);
+        Ok(PartDifferences {
+            needs_install_steps: apply.expected_binary.needs_install(version, seen),
+            restart_reason: (other_version.then_some(RestartReason::Version))
+                .or(other_binary.then_some(RestartReason::RunningBinaryDiffers)),
+            ..PartDifferences::default()
+        })
+    }
+
+    fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
+        match kind {
+            DriftKind::RunningProcessDiffers => Some(RestartReason::RunningBinaryDiffers),
+            DriftKind::BinaryDiffers => Some(RestartReason::BinaryReinstalled),
+            _ => None,
+        }
+    }
+
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
+        let (before, after) = (&before.member, &after.member);
+        match before.running_version == after.running_version {
+            true => (before.binary != after.binary).then_some(RestartReason::BinaryReinstalled),
+            false => Some(RestartReason::Version),
+        }
+    }
+}
+
+fn detect_binary_drift(PartContext { decoded, observed, .. }: PartContext<'_>, executable: &str) -> Drift {
+    let mut found = Drift::default();
+    let sums = decoded
+        .member
+        .binary_sha256
+        .as_ref()
+        .zip(observed.binary_checksum.as_ref());
+    let program = match observed.binary_version.as_deref() {
+        _ if observed.non_root_writable_path.is_some() => Some(DriftKind::BinaryWritableByNonRoot.into()),
+        None => Some(DriftKind::BinaryMissing.into()),
+        Some("") => Some(DriftEntry::with_detail(
+            DriftKind::BinaryDiffers,
+            "the file is not an etcd binary",
+        )),
+        Some(version) if version != decoded.version.to_string() => Some(DriftEntry::with_detail(
+            DriftKind::BinaryDiffers,
+            format!("the binary is etcd {version}"),
+        )),
+        Some(_) if sums.is_some_and(|(left, there)| left != there) => Some(DriftEntry::with_detail(
+            DriftKind::BinaryDiffers,
+            "the binary differs from the binary that the last apply installed",
+        )),
+        Some(_) => None,
+    };
+    if let Some(program) = program {
+        found.insert(executable, program);
+    }
+    if observed.service == MemberServiceState::Running {
+        let sums = observed
+            .running_binary_checksum
+            .as_ref()
+            .zip(observed.binary_checksum.as_ref());
+        if sums.is_some_and(|(runs, there)| runs != there) {
+            let text = "the running etcd differs from the binary that is now on disk";
+            found.insert(
+                PROCESS_DRIFT_KEY,
+                DriftEntry::with_detail(DriftKind::RunningProcessDiffers, text),
+            );
+        }
+        if let Some(other) = observed.unexpected_executable(executable) {
+            found.insert(
+                PROCESS_DRIFT_KEY,
+                DriftEntry::with_detail(
+                    DriftKind::RunningProcessDiffers,
+                    format!("the member runs the binary {other}"),
+                ),
+            );
+        }
+    }
+    found
+}

@@ -1,0 +1,109 @@
+//! The messages about a member that waits or is refused.
+
+use std::collections::BTreeSet;
+
+use super::apply_context::MemberApply;
+use super::errors::MemberApplyError;
+use crate::core::membership::damage::DataDamage;
+use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member_state::MemberState;
+use crate::core::membership::quorum;
+use crate::fleet::members::member_states::{DownMember, MemberStates, format_as_lines, observe_member_states};
+use crate::fleet::members::stale_connections;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
+use crate::fleet::servers::clock::SevereClockSkew;
+use crate::host::Host;
+
+impl MemberApply<'_> {
+    pub(super) async fn observe_member_states(&self) -> MemberStates {
+        let unit = self.layout.unit_name();
+        observe_member_states(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
+    }
+
+    /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
+    pub(super) async fn check_clock(&self, host: &Host) -> Result<(), MemberApplyError> {
+        let server = &self.member.server;
+        if self.member.cluster.tls_enabled()
+            && let Some(far_off) = SevereClockSkew::detect(host, server).await
+            && self.etcd_client()?.query_status(server, QUERY_TIMEOUT).await.is_err()
+        {
+            return Err(MemberApplyError::ServerClockFarOff(far_off));
+        }
+        Ok(())
+    }
+
+    /// Names those that are down. Of several members of one cluster the first one does.
+    pub(crate) async fn explain_refusal(&self, refusal: MemberRefusal, damage: Option<DataDamage>) -> MemberApplyError {
+        let server = self.member.server.clone();
+        if let Some(damage) = damage {
+            let advice = self.damage_repair_advice(&damage).await;
+            return MemberApplyError::CopiedData { server, advice };
+        }
+        if !refusal.is_transient() {
+            let members_down = Vec::new();
+            return MemberApplyError::Refused {
+                server,
+                refusal,
+                members_down,
+            };
+        }
+        let lost = refusal == MemberRefusal::NoClusterToJoin
+            && self.restoring_server().is_none()
+            && self.is_all_data_lost().await;
+        let refusal = if lost { MemberRefusal::AllDataLost } else { refusal };
+        if let Some(first_refused_server) = self.session().once_per_run.record_refusal(&server) {
+            let code: &'static str = refusal.into();
+            return MemberApplyError::RefusalAlreadyReported {
+                server,
+                first_refused_server,
+                code,
+            };
+        }
+        let members_down = match lost {
+            true => Vec::new(),
+            false => self.observe_member_states().await.down_members,
+        };
+        MemberApplyError::Refused {
+            server,
+            refusal,
+            members_down,
+        }
+    }
+
+    /// Says for which members this one waits. Returns whether all of those stay down.
+    pub(super) async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        if *refusal == MemberRefusal::NoClusterToJoin && self.is_all_data_lost().await {
+            return true;
+        }
+        let down = self.observe_member_states().await.down_members;
+        tracing::info!(server = self.member.server, %refusal, down = format_as_lines(&down), "waiting for other members");
+        !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
+    }
+
+    /// The other members that can't start, if no quorum can come about without them. Those of `mending` may still start.
+    pub(super) async fn members_blocking_quorum(&self, mending: &BTreeSet<String>) -> Vec<DownMember> {
+        let all = self.observe_member_states().await;
+        let (voters, has_none) = (all.voter_counts().0, all.has_quorum() == Some(false));
+        let mut stuck = all.down_members;
+        stuck.retain(|one| {
+            matches!(one.state, MemberState::CannotStart(_))
+                && one.server != self.member.server
+                && !mending.contains(&one.server)
+        });
+        match has_none && voters < quorum(voters) + stuck.len() {
+            true => stuck,
+            false => Vec::new(),
+        }
+    }
+
+    /// Stale connections could keep the members unhealthy for minutes.
+    pub(super) async fn close_stale_connections(&self) {
+        stale_connections::close_in_cluster(
+            self.connections,
+            &self.member.cluster,
+            self.topology,
+            self.etcd_client().ok(),
+        )
+        .await;
+    }
+}

@@ -1,0 +1,186 @@
+//! Brings the program of k3s onto a server.
+
+use std::time::{Duration, Instant};
+
+use super::errors::K3sApplyError;
+use super::install::{K3sInstallation, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, with_v_prefix};
+use super::model::{InstallModel, K3sServerModel, binary_path_for_checksum};
+use super::release;
+use crate::host::shell::quote;
+use crate::host::{DOWNLOAD_FUNCTION, Fragment, Host, RunError, Script, Upload};
+
+const DOWNLOAD_K3S_FUNCTIONS: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD_FUNCTION]);
+
+/// The program that a server is to run.
+#[derive(Clone)]
+pub(crate) struct K3sBinary {
+    pub path: String,
+    /// The version that it reports.
+    pub version: String,
+    /// Its SHA-256.
+    pub checksum: Option<String>,
+}
+
+/// The checksum of a local program.
+///
+/// # Errors
+/// If it can't be read.
+pub(super) fn local_checksum(path: &str) -> std::io::Result<String> {
+    use sha2::{Digest as _, Sha256};
+    let mut hash = Sha256::new();
+    std::io::copy(&mut std::fs::File::open(path)?, &mut hash)?;
+    Ok(format!("{:x}", hash.finalize()))
+}
+
+/// Where the program is to be on the server, and its SHA-256 if the configuration tells it. `None` while a local file can't be read.
+pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(String, Option<String>)> {
+    let Some(install) = &server.install else {
+        return Some((release::install_path(server.version.as_ref()?), None));
+    };
+    let given = install.sha256.as_ref().map(|sum| sum.to_ascii_lowercase());
+    if let Some(path) = &install.host_path {
+        return Some((path.clone(), given));
+    }
+    let sum = match &install.upload {
+        Some(local) => local_checksum(local).ok()?,
+        None => given?,
+    };
+    Some((binary_path_for_checksum(&sum), Some(sum)))
+}
+
+/// Brings the program onto the server, and checks what it is.
+///
+/// # Errors
+/// If it can't be brought there, or is none.
+pub(super) async fn install_binary(
+    host: &Host,
+    server: &K3sServerModel,
+    within: Duration,
+) -> Result<K3sBinary, K3sApplyError> {
+    let install = &server.install.clone().unwrap_or_default();
+    let failed = |why: String| K3sApplyError::BinaryInstallFailed {
+        server: server.server.clone(),
+        why,
+    };
+    let fetch = async |command: String| {
+        let script = Script::new("fetching k3s")
+            .timeout(within)
+            .include(DOWNLOAD_K3S_FUNCTIONS);
+        host.run_checked(&script.line(command)).await
+    };
+    let path = match install {
+        InstallModel {
+            host_path: Some(path), ..
+        } => path.clone(),
+        InstallModel {
+            upload: Some(local), ..
+        } => {
+            let binary_checksum =
+                local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
+            check_checksum(install, local, Some(&binary_checksum)).map_err(&failed)?;
+            let to = binary_path_for_checksum(&binary_checksum);
+            let upload = Upload {
+                local_path: local.into(),
+                remote_path: create_binary_dir(host, &to).await?,
+                mode: 0o755,
+                sha256: binary_checksum,
+                skip_if_present: true,
+            };
+            host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
+            to
+        }
+        InstallModel {
+            url: Some(url),
+            sha256: Some(binary_checksum),
+            ..
+        } => {
+            let (binary_checksum, to) = (
+                binary_checksum.to_ascii_lowercase(),
+                binary_path_for_checksum(&binary_checksum.to_ascii_lowercase()),
+            );
+            let place = create_binary_dir(host, &to).await?;
+            fetch(format!(
+                "fetch_k3s {} {} {}",
+                quote(url),
+                quote(&binary_checksum),
+                quote(&place)
+            ))
+            .await?;
+            to
+        }
+        _ => {
+            let version = server.version.as_deref().unwrap_or_default();
+            let to = release::install_path(version);
+            let place = create_binary_dir(host, &to).await?;
+            fetch(format!(
+                "fetch_release {} {}",
+                quote(&release::download_base_url(version)),
+                quote(&place)
+            ))
+            .await?;
+            to
+        }
+    };
+    let K3sInstallation {
+        version: found,
+        non_root_writable_path,
+        binary_checksum,
+        ..
+    } = observe_installation(host, server, &path).await?;
+    if let Some(non_root_writable_path) = non_root_writable_path {
+        return Err(failed(format!(
+            "a user other than root can modify the binary at {path}, which runs as root ({non_root_writable_path}). Make the binary and its parent directories writable \
+             only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
+        )));
+    }
+    check_checksum(install, &path, binary_checksum.as_deref()).map_err(&failed)?;
+    match (found, &server.version) {
+        (None, _) => Err(failed(format!(
+            "there is no k3s binary at {path}. Correct `install`, and apply again"
+        ))),
+        (Some(found), Some(wanted)) if with_v_prefix(&found) != with_v_prefix(wanted) => Err(failed(format!(
+            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the configured version"
+        ))),
+        (Some(version), _) => Ok(K3sBinary {
+            path,
+            version,
+            checksum: binary_checksum,
+        }),
+    }
+}
+
+/// Uploads a program that the server does not have. Returns the time for that, which does not count against `timeouts`.
+pub(super) async fn upload_binary_early(host: &Host, server: &K3sServerModel) -> Result<Duration, K3sApplyError> {
+    let began = Instant::now();
+    if server.install.as_ref().is_some_and(|install| install.upload.is_some())
+        && let Some((path, _)) = desired_path_and_checksum(server)
+        && observe_installation(host, server, &path)
+            .await?
+            .binary_checksum
+            .is_none()
+    {
+        install_binary(host, server, Duration::ZERO).await?;
+    }
+    Ok(began.elapsed())
+}
+
+/// Makes the folder for a program, and returns the program's path on this server.
+async fn create_binary_dir(host: &Host, usual: &str) -> Result<String, RunError> {
+    let script = Script::new("creating the directory for k3s").set("usual", usual).include(RESOLVE_BINARY_PATH_FUNCTION)
+        .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
+    Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
+        true => usual.to_owned(),
+        false => usual.replacen("/usr/local/lib/", "/opt/terraform-", 1),
+    })
+}
+
+/// Compares the SHA-256 of a program with the one that the configuration gives.
+fn check_checksum(install: &InstallModel, path: &str, found: Option<&str>) -> Result<(), String> {
+    match (&install.sha256, found) {
+        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
+            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. This step changed nothing on this server. Check that the file is the build that you want. \
+             If it is, correct `sha256`, and apply again"
+        )),
+        _ => Ok(()),
+    }
+}

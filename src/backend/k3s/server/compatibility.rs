@@ -1,0 +1,217 @@
+//! A server's version, token and node password have to fit the other servers.
+
+use std::time::Duration;
+
+use super::apply_context::K3sServerApply;
+use super::errors::K3sApplyError;
+use super::install::{self, K3sInstallation};
+use super::model::{TOKEN_FILE, parse_shared_options};
+use crate::backend::k3s::peers::{NodeObject, delete_node_object, query_versions_and_tokens};
+use crate::core::membership::k3s::requirements::{StartRequirement, requirements_to_check};
+use crate::core::membership::k3s::tokens;
+use crate::core::membership::k3s::versions::{VersionRefusal, first_incompatible_server};
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
+use crate::host::{Host, Script, Secret};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const TEST_WIREGUARD_SCRIPT: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
+
+impl K3sServerApply<'_> {
+    /// Refuses a server that lacks what its options need.
+    pub(super) async fn check_start_requirements(
+        &self,
+        host: &Host,
+        seen: &K3sInstallation,
+    ) -> Result<(), K3sApplyError> {
+        let before = seen.configuration.as_deref();
+        // With an external datastore, the token file is the sign that k3s has run.
+        let has_data = seen.has_data || (!self.server.has_embedded_etcd() && seen.join_token.is_some());
+        let is_as_wanted = seen.service_state().is_active() && before == Some(self.configuration);
+        let (wanted, before) = (
+            parse_shared_options(self.configuration),
+            before.map(parse_shared_options),
+        );
+        let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
+        for requirement in requirements_to_check(
+            &wanted,
+            before.as_ref(),
+            has_data,
+            self.server.runs_agent(),
+            is_as_wanted,
+            interface.is_some(),
+        ) {
+            // The others take the file from the datastore when they restart.
+            if requirement == StartRequirement::EncryptionKeyFile
+                && query_versions_and_tokens(self.connections, &self.server.cluster)
+                    .await
+                    .values()
+                    .any(|peer| peer.has_encryption_file)
+            {
+                continue;
+            }
+            let trial = match requirement {
+                StartRequirement::EncryptionKeyFile => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
+                StartRequirement::FlannelInterface => "ip link show dev \"$interface\" >/dev/null 2>&1",
+                StartRequirement::WireGuardSupport => TEST_WIREGUARD_SCRIPT,
+            };
+            let script = Script::new("checking the requirements of k3s")
+                .set("interface", interface.map_or("", String::as_str))
+                .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
+                .line(format!("if {trial}; then tell has yes; fi"));
+            if host.run_checked(&script).await?.value("has").is_none() {
+                let server = self.server.server.clone();
+                return Err(K3sApplyError::RequirementMissing { server, requirement });
+            }
+            if requirement == StartRequirement::WireGuardSupport
+                && before
+                    .as_ref()
+                    .is_some_and(|before| before.has_value("flannel-backend", "vxlan"))
+            {
+                self.check_all_have_wireguard().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// If only some servers left VXLAN, their pods would not reach those of the others.
+    async fn check_all_have_wireguard(&self) -> Result<(), K3sApplyError> {
+        let script = &Script::new("trying WireGuard").line(format!(
+            "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TEST_WIREGUARD_SCRIPT}; }}; then tell lacks yes; fi"
+        ));
+        let (servers, within) = (&self.server.cluster.servers, std::time::Duration::from_secs(30));
+        let told = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
+            host.run_checked(script).await
+        });
+        let lacking = told
+            .await
+            .into_iter()
+            .find(|(_, told)| told.as_ref().is_ok_and(|told| told.value("lacks").is_some()));
+        lacking.map_or(Ok(()), |(server, _)| {
+            Err(K3sApplyError::RequirementMissing {
+                server,
+                requirement: StartRequirement::WireGuardSupport,
+            })
+        })
+    }
+
+    /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.
+    pub(super) async fn update_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
+        let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
+        if let (true, Some(token)) = (
+            tokens::needs_token_update(
+                token,
+                &self.server.server,
+                &query_versions_and_tokens(self.connections, cluster).await,
+            )?,
+            token,
+        ) {
+            host.run_checked(
+                &install::mark_restart_pending_script(&cluster.name)
+                    .set("given", TOKEN_FILE)
+                    .line("write_text \"$etc/former-token\" \"$(cat \"$given\")\"")
+                    .write_file(&root_only_file(TOKEN_FILE.to_owned(), token)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a version that is too far from the others. Has the cluster forget the node password of a previous machine with this name.
+    pub(super) async fn check_skew_and_reset_password(
+        &self,
+        seen: &K3sInstallation,
+        version: &str,
+    ) -> Result<(), K3sApplyError> {
+        let is_new_node = self.server.runs_agent() && !seen.is_running() && !seen.has_node_password;
+        let is_new_version = self.prior_version != Some(version);
+        if !is_new_node && !is_new_version {
+            return Ok(());
+        }
+        let cluster = &self.server.cluster;
+        let mut running = query_versions_and_tokens(self.connections, cluster).await;
+        running.retain(|name, peer| *name != self.server.server && peer.running_k3s_version.is_some());
+        let versions: Vec<(&str, &str)> = running
+            .iter()
+            .filter_map(|(name, peer)| Some((name.as_str(), peer.running_k3s_version.as_deref()?)))
+            .collect();
+        match first_incompatible_server(version, &versions, self.server.has_embedded_etcd()).filter(|_| is_new_version)
+        {
+            // A server that is behind may catch up.
+            Some((.., VersionRefusal::Downgrade)) if !seen.was_never_installed() => {}
+            Some((other, runs, refusal)) => {
+                return Err(K3sApplyError::VersionSkew {
+                    desired_version: version.to_owned(),
+                    other_server: other.to_owned(),
+                    other_version: runs.to_owned(),
+                    refusal,
+                });
+            }
+            None => {}
+        }
+        if is_new_node {
+            // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
+            let (on, node) = (Vec::from_iter(running.keys()), self.server.node_name());
+            delete_node_object(self.connections, cluster, &on, node, NodeObject::PasswordSecret)
+                .await
+                .ok();
+            // With a datastore, no member depends on the Node.
+            if !self.server.has_embedded_etcd()
+                && let Some(own) = cluster.servers.get(&self.server.server)
+            {
+                delete_node_object(
+                    self.connections,
+                    cluster,
+                    &on,
+                    node,
+                    NodeObject::StaleNode(&own.private_address),
+                )
+                .await
+                .ok();
+            }
+        }
+        Ok(())
+    }
+
+    /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
+    /// Node, it removes the member that the Node names by then.
+    pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
+        let (node, answering) = (self.server.node_name(), survey.member_list.healthy_servers());
+        let has_member = survey
+            .members
+            .iter()
+            .any(|one| one.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
+        let address = self.translation.and_then(|all| {
+            all.member_addresses()
+                .get(self.topology.find_server(&self.server.server).ok()?.0)
+        });
+        let Some(address) = address
+            .filter(|_| self.server.runs_agent() && !has_member)
+            .map(ToString::to_string)
+        else {
+            return Ok(());
+        };
+        // An outbound-only server runs no API server.
+        let has_api = |name: &&String| {
+            self.topology
+                .find_server(name)
+                .is_ok_and(|(_, server)| !server.outbound_only)
+        };
+        let on: Vec<&String> = answering.iter().filter(has_api).collect();
+        loop {
+            let stale = NodeObject::StaleNode(&address);
+            let Err(why) = delete_node_object(self.connections, &self.server.cluster, &on, node, stale).await else {
+                return Ok(());
+            };
+            // An API server may still be starting, and a finalizer waits for k3s' lease.
+            if self.time_remaining() < RETRY_INTERVAL * 2
+                || self.connections.sleep_unless_stopped(RETRY_INTERVAL).await.is_err()
+            {
+                return Err(self.not_changed_error(format!(
+                    "a server joins only if Kubernetes has no outdated Node of its name, and `kubectl` could not confirm that for {node}. Check with \
+                     `k3s kubectl get node {node}` on a running server, and apply again. The last error was: {why}"
+                )));
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The steps of leaving that only a k3s server has. [`crate::fleet::members::member_removal`] has the others.
+
+use async_trait::async_trait;
+
+use super::install::cancel_join_script;
+use super::model::K3sServerModel;
+use super::server_resource_key;
+use crate::backend::k3s::peers::{NodeObject, delete_node_object};
+use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, observe};
+use crate::config::distribution::Distribution;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::DEFAULT_DATA_DIR;
+use crate::core::membership::k3s::DatastoreState;
+use crate::core::membership::leaving::LeaveDecision;
+use crate::core::topology::{AddressTranslation, Topology};
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::member_removal::{LeavingMember, OtherServerUsage, RemovalSteps};
+use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::mounts;
+use crate::fleet::servers::parallel::file_name_timestamp;
+use crate::host::{Host, MOUNT_FUNCTIONS, RunError, Script};
+
+pub(crate) struct K3sServerRemoval<'a> {
+    pub connections: &'a Connections,
+    pub server: &'a K3sServerModel,
+    pub topology: &'a Topology,
+    /// None if k3s has no etcd of its own.
+    pub translation: Option<&'a AddressTranslation>,
+    /// The same cluster, as the etcd client sees it.
+    pub as_etcd_cluster: &'a ClusterModel,
+}
+
+#[async_trait]
+impl RemovalSteps for K3sServerRemoval<'_> {
+    fn leaving_member(&self) -> LeavingMember<'_> {
+        let (cluster, server) = (&self.server.cluster, &self.server.server);
+        LeavingMember {
+            distribution: Distribution::K3s,
+            connections: self.connections,
+            cluster: self.as_etcd_cluster,
+            configured_cluster_name: &cluster.name,
+            topology: self.topology,
+            server,
+            member_id: None,
+            resource_key: server_resource_key(cluster.id(), server),
+            unit_name: "k3s.service".to_owned(),
+            has_etcd: self.translation.is_some(),
+        }
+    }
+
+    /// With a certificate that any server lends.
+    async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
+        let all = self.translation?;
+        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await?;
+        Some(
+            EtcdClient::new(self.connections, self.as_etcd_cluster, self.topology, Some(tls))
+                .with_address_translation(all),
+        )
+    }
+
+    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
+        let seen = observe::observe(host, &self.server.cluster).await?;
+        // Without data of its own, one counts once it is ready.
+        let ready = self.translation.is_some() || seen.contents.has_bootstrapped_marker;
+        let has_data = seen.contents.data != DatastoreState::Empty || seen.contents.unmounted_mount_point.is_some();
+        let holds = (seen.contents.is_running && ready) || (has_data && !seen.is_stopped_with_data);
+        Ok(OtherServerUsage {
+            has_owned_member: holds && !seen.was_left_running_by_delete,
+            has_stopped_member: seen.is_stopped_with_data,
+        })
+    }
+
+    /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
+    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
+        // The member of a broken server has to leave all the same.
+        let seen = observe::observe(host, &self.server.cluster).await.ok();
+        if let Some(point) = seen.and_then(|seen| seen.contents.unmounted_mount_point) {
+            return Err(RemovalStepError::DataDiskUnmounted(point));
+        }
+        let script = Script::new("looking for mounts in the data")
+            .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
+            .include(MOUNT_FUNCTIONS)
+            .line("has_disk_in \"$db\" || :");
+        let disk = match must_rename {
+            true => host.run_checked(&script).await.ok(),
+            false => None,
+        };
+        let disk = disk.as_ref().and_then(mounts::mount_point_inside_data);
+        disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        if survey.member_list.own_entry().is_some_and(|own| !own.is_healthy) {
+            self.close_stale_connections(Some(survey), None).await;
+        }
+    }
+
+    async fn before_removal(&self, host: &Host) {
+        if let Err(error) = host.run_checked(&cancel_join_script(&self.server.cluster.name)).await {
+            // The member of a broken server has to leave all the same.
+            tracing::debug!(%error, "k3s may keep its joining permit");
+        }
+    }
+
+    async fn close_stale_connections(&self, survey: Option<&Survey>, _: Option<&EtcdClient<'_>>) {
+        let names = survey
+            .map(|survey| survey.servers_by_member_id.clone())
+            .unwrap_or_default();
+        etcd_client::close_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
+    }
+
+    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
+        let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
+        let script = Script::new("taking k3s off the server")
+            .set("cluster", &self.server.cluster.name)
+            .set("stamp", file_name_timestamp())
+            .set("mode", mode)
+            .include(REMOVE_K3S_FUNCTIONS);
+        let script = match how {
+            LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
+            LeaveDecision::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
+            // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was never founded.
+            LeaveDecision::RemoveAndStop => script
+                .set("id", self.server.cluster.id())
+                .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
+                .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
+            _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\""),
+        };
+        let output = host.run_checked(&script).await?;
+        if output.value("runs").is_some() {
+            return Ok(RemovalOutcome::LeftRunning);
+        }
+        Ok(RemovalOutcome::from_output(&output))
+    }
+
+    /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
+    async fn after_leaving(&self, how: &LeaveDecision) {
+        if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) || !self.server.runs_agent() {
+            return;
+        }
+        let cluster = &self.server.cluster;
+        let others: Vec<&String> = cluster
+            .servers
+            .keys()
+            .filter(|name| **name != self.server.server)
+            .collect();
+        delete_node_object(
+            self.connections,
+            cluster,
+            &others,
+            self.server.node_name(),
+            NodeObject::Node,
+        )
+        .await
+        .ok();
+    }
+}

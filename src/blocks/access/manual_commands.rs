@@ -1,0 +1,50 @@
+//! Commands for messages, which do to a key, user or role what the provider does not.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::host::shell::quote;
+use crate::plugin::text;
+
+/// The command that removes a thing of this kind, on a server of the cluster.
+pub fn removal_command(cluster: &str, kind: &str, name: &str) -> String {
+    let command = match kind {
+        "auth" => return format!("sudo etcdctl-{cluster} auth disable"),
+        "key" => "del".to_owned(),
+        other => format!("{other} delete"),
+    };
+    let end_of_options = if name.starts_with('-') { "-- " } else { "" };
+    format!(
+        "sudo etcdctl-{cluster} {command} {end_of_options}{}",
+        exact_shell_argument(name)
+    )
+}
+
+/// A message is cleaned, and a command with a cleaned name would remove something else.
+fn exact_shell_argument(name: &str) -> String {
+    match text::sanitize_line(name) == name {
+        true => quote(name),
+        false => format!("\"$(echo {} | base64 -d)\"", STANDARD.encode(name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_stays_one_exact_argument() {
+        assert_eq!(
+            removal_command("main", "user", "app"),
+            "sudo etcdctl-main user delete app"
+        );
+        assert_eq!(
+            removal_command("main", "key", "-a b"),
+            "sudo etcdctl-main del -- '-a b'"
+        );
+        assert_eq!(
+            removal_command("main", "key", "a\u{a0}b"),
+            "sudo etcdctl-main del \"$(echo YcKgYg== | base64 -d)\""
+        );
+    }
+}

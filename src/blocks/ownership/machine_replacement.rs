@@ -1,0 +1,127 @@
+//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::machine_replacement`].
+
+pub(crate) mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bootstrapped::is_bootstrapped_in_state;
+use crate::config::model::server::{has_another_instance_id, location_attributes};
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
+use crate::core::membership::member_state::MemberState;
+use crate::core::reconcile::session::Session;
+use crate::fleet::members::member_states::DownMember;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+use warnings::MachineFinding;
+
+/// Warns of a plan that may replace too many machines of a founded cluster, or refuses it. `down` asks the members, and is awaited only if
+/// a machine may be replaced: Terraform plans a cluster before it refreshes the members.
+pub async fn check_quorum_risk(
+    session: &Session,
+    prior: &Value,
+    planned: &Value,
+    down: impl Future<Output = Vec<DownMember>>,
+) -> Diagnostics {
+    let after = planned.get(CLUSTER.servers());
+    let machines: BTreeMap<String, MachinePlan> = prior
+        .known(CLUSTER.servers())
+        .into_iter()
+        .flatten()
+        .map(|(name, before)| match after.is_unknown() {
+            true => (name.clone(), MachinePlan::MayBeReplaced),
+            false => (name.clone(), infer_machine_plan(before, after.entry(name))),
+        })
+        .collect();
+    let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
+    let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
+    let mut absent = session.observations.unavailable_servers();
+    let replaces = machines
+        .values()
+        .any(|one| matches!(one, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
+    // The plan within an apply has no refresh, and comes after the machines were replaced.
+    if let Some(absent) = absent.as_mut().filter(|_| replaces) {
+        let reached = down
+            .await
+            .into_iter()
+            .filter(|one| one.state != MemberState::Unreachable);
+        absent.with_member_down = reached
+            .map(|one| one.server)
+            .filter(|name| !absent.without_data.contains(name))
+            .collect();
+    }
+    let finding = find_quorum_risk(&machines, &absent.unwrap_or_default()).map(|risk| {
+        match risk.quorum_loss_is_certain && protected {
+            true => MachineFinding::QuorumLossRefused { cluster, risk },
+            false => MachineFinding::MayLoseQuorum { cluster, risk },
+        }
+    });
+    finding.into_iter().map(Diagnostic::from).collect()
+}
+
+fn infer_machine_plan(before: &Value, after: &Value) -> MachinePlan {
+    if after.is_null() {
+        return MachinePlan::LeavesCluster;
+    }
+    if after.is_unknown() {
+        return MachinePlan::MayBeReplaced;
+    }
+    if has_another_instance_id(before, after) {
+        return MachinePlan::Replaced;
+    }
+    // A change that the user has written down explains why the server is looked at again.
+    let is_written = |place| after.get(place).is_wholly_known() && after.get(place) != before.get(place);
+    let addresses = [SERVER.private_address(), SERVER.public_address(), SERVER.ssh().host()];
+    let unknown = addresses.iter().any(|address| after.get(address).is_unknown());
+    // So does a first `instance_id`. After an import, the state has no revision to compare with.
+    let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
+    let is_explained = is_first_id
+        || before.get(SERVER.machine_revision()).is_null()
+        || location_attributes().into_iter().any(is_written);
+    let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
+    match unknown || unexplained {
+        true => MachinePlan::MayBeReplaced,
+        false => MachinePlan::Stays,
+    }
+}
+
+/// What a refresh has found on a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RefreshedContents {
+    /// It was not reached.
+    Unreachable,
+    NoClusterFiles,
+    /// Files of the cluster, and no data of a member.
+    FilesWithoutData,
+    MemberData,
+}
+
+/// Keeps for the plan which servers have no vote, and warns of new machines in a cluster that still has data. The servers that are `unwritten` have
+/// never got anything.
+pub fn record_unavailable_servers<'a>(
+    session: &Session,
+    state: &Value,
+    unwritten: &BTreeSet<String>,
+    machines: impl Iterator<Item = (&'a str, RefreshedContents)>,
+) -> Diagnostics {
+    let (mut absent, mut servers) = (UnavailableServers::default(), Vec::new());
+    for (name, holds) in machines {
+        match holds {
+            RefreshedContents::Unreachable => absent.unreachable.insert(name.to_owned()),
+            RefreshedContents::NoClusterFiles | RefreshedContents::FilesWithoutData => {
+                absent.without_data.insert(name.to_owned())
+            }
+            RefreshedContents::MemberData => continue,
+        };
+        if holds == RefreshedContents::NoClusterFiles && !unwritten.contains(name) {
+            servers.push(name);
+        }
+    }
+    session.observations.record_unavailable_servers(absent);
+    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.observations.is_all_data_lost() {
+        return Diagnostics::new();
+    }
+    let cluster = state.known(CLUSTER.name()).unwrap_or_default();
+    Diagnostic::from(MachineFinding::MachinesAreNew { cluster, servers }).into()
+}

@@ -1,0 +1,56 @@
+//! The refusals of a state that is older than its cluster. The decision is in [`crate::core::membership::outdated_state`].
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::reconcile::session::Session;
+use crate::fleet::members::warnings::OUTDATED_STATE_ADVICE;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "older-state-")]
+pub(crate) enum OutdatedStateRefusal {
+    #[strum(serialize = "token")]
+    UnknownToken(Vec<String>),
+    #[strum(serialize = "authorities")]
+    UnknownCas(Vec<String>),
+    /// The rules of a k3s cluster would lose these voters.
+    #[strum(serialize = "voters")]
+    UnknownVoters(Vec<String>),
+}
+
+impl OutdatedStateRefusal {
+    pub(crate) fn into_diagnostic(self, cluster: &str) -> Diagnostic {
+        let code: &'static str = (&self).into();
+        let evidence = match self {
+            Self::UnknownToken(servers) => format!(
+                "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
+                servers.join(", ")
+            ),
+            Self::UnknownCas(servers) => format!(
+                "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
+                 make these servers trust the retired CA again.",
+                servers.join(", ")
+            ),
+            Self::UnknownVoters(members) => format!(
+                "These members vote in the cluster, but their servers are in neither the state nor the configuration: {}. This apply would remove \
+                 the rules by which the other servers reach them.",
+                members.join(", ")
+            ),
+        };
+        let summary = format!("This state may be older than the cluster {cluster}");
+        Diagnostic::error(
+            summary,
+            format!("{evidence} This step changed nothing. {OUTDATED_STATE_ADVICE}"),
+        )
+        .with_default_code(Some(code))
+    }
+}
+
+/// Tells the refreshes of the members which servers state and plan have.
+pub(crate) fn record_cluster_servers(session: &Session, prior: &Value, planned: &Value) {
+    if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
+        session
+            .observations
+            .record_cluster_servers(before.keys().chain(after.keys()).cloned().collect());
+    }
+}

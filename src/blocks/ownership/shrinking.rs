@@ -1,0 +1,47 @@
+//! A cluster that is smaller than its `servers`. Terraform removes members before it adds any, and a step in between can fail.
+
+use std::collections::BTreeSet;
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::warnings::SharedWarning;
+use crate::core::membership::ordering::staying_count_if_below_quorum;
+use crate::core::reconcile::session::Session;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::value::Value;
+
+/// Warns of a plan of a cluster that adds servers while fewer than a quorum of the old ones stay.
+pub(crate) fn warn_if_cluster_shrinks_first(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let before: BTreeSet<&String> = prior.known(CLUSTER.servers())?.keys().collect();
+    let after: BTreeSet<&String> = planned.known(CLUSTER.servers())?.keys().collect();
+    let only_in =
+        |one: &BTreeSet<&String>, other| Vec::from_iter(one.difference(other).map(|name| name.as_str())).join(", ");
+    let warning = SharedWarning::ClusterShrinksFirst {
+        cluster: prior.known(CLUSTER.name())?,
+        remaining_members: staying_count_if_below_quorum(&before, &after)?,
+        removed_servers: only_in(&before, &after),
+        added_servers: only_in(&after, &before),
+    };
+    Some(warning.into())
+}
+
+/// Adds both numbers to the errors of a step that has left the cluster with fewer voters than `servers`.
+pub(crate) fn add_voter_count_to_errors(diagnostics: Diagnostics, session: &Session, servers: usize) -> Diagnostics {
+    let Some(voters) = session
+        .observations
+        .voter_count_at_failure()
+        .filter(|voters| *voters < servers)
+    else {
+        return diagnostics;
+    };
+    let members = if voters == 1 { "member" } else { "members" };
+    let add = |mut one: Diagnostic| {
+        if one.severity == Severity::Error {
+            one.detail = format!(
+                "{}\n\nThe cluster now has {voters} voting {members}, and `servers` has {servers}.",
+                one.detail.trim_end()
+            );
+        }
+        one
+    };
+    diagnostics.into_iter().map(add).collect()
+}
