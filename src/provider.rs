@@ -18,7 +18,7 @@ use crate::blocks::ephemeral::client_certificate::ClientCertificate;
 use crate::blocks::ephemeral::k3s_kubeconfig::K3sKubeconfig;
 use crate::blocks::ephemeral::tunnel::Tunnel;
 use crate::blocks::function::{AccessFlows, InitialCluster, K3sFlows, PeerAddresses, PeerFlows, TopologyDiagram};
-use crate::blocks::list::cluster::Clusters;
+use crate::blocks::list::cluster::ClusterList;
 use crate::blocks::resource::auth::AuthResource;
 use crate::blocks::resource::client_certificate::ClientCertificateResource;
 use crate::blocks::resource::cluster::ClusterResource;
@@ -85,7 +85,7 @@ pub fn provider() -> impl Provider {
             Box::new(Tunnel::new(Arc::clone(&connections))),
             Box::new(K3sKubeconfig::new(Arc::clone(&connections))),
         ],
-        list_resources: vec![Box::new(Clusters::new(
+        list_resources: vec![Box::new(ClusterList::new(
             Arc::clone(&connections),
             Box::new(ClusterResource::new(Arc::clone(&connections))),
         ))],

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, Invocation, Members};
+use super::invocation::{self, Invocation, MaintenanceBackend};
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
@@ -43,27 +43,27 @@ impl Compact {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let history = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
-        let backend = invocation.members(progress).await?;
+        let backend = invocation.connect_to_members(progress).await?;
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
-        let outcome = compact(&backend, &seen, history, physical).await;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
+        let outcome = compact_history(&backend, &seen, history, physical).await;
         turn.end().await;
         Ok(outcome?)
     }
 }
 
-async fn compact(
-    backend: &Members<'_>,
+async fn compact_history(
+    backend: &MaintenanceBackend<'_>,
     seen: &Survey,
     history: HistoryToKeep,
     physical: bool,
 ) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
     let current = seen.api.revision(QUERY_TIMEOUT).await;
-    let current = current.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))?;
+    let current = current.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))?;
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
-            .at(attribute(history))
+            .at(source_attribute(history))
             .with_default_code(Some(RefusalCode::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
@@ -72,7 +72,7 @@ async fn compact(
         ));
         return Ok(());
     };
-    match seen.api.compact(revision, physical, invocation.remaining()).await {
+    match seen.api.compact(revision, physical, invocation.remaining_time()).await {
         Ok(()) => progress.report(format!(
             "compacted the history before revision {revision}. The cluster is at revision {current}"
         )),
@@ -80,12 +80,12 @@ async fn compact(
         Err(error) if error.is_compacted() => {
             progress.report(format!("revision {revision} was compacted already"));
         }
-        Err(error) => return Err(invocation.trouble("was not compacted", format!("{error}."))),
+        Err(error) => return Err(invocation.cluster_error("was not compacted", format!("{error}."))),
     }
     Ok(())
 }
 
-fn attribute(history: HistoryToKeep) -> Field<i64> {
+fn source_attribute(history: HistoryToKeep) -> Field<i64> {
     match history {
         HistoryToKeep::FromRevision(_) => COMPACT.revision(),
         HistoryToKeep::LastRevisions(_) => COMPACT.keep(),
@@ -115,7 +115,7 @@ impl Action for Compact {
         Schema {
             version: 0,
             description: "Compacts the key history: removes values that were replaced or deleted before a revision.",
-            attributes: invocation::attributes_with(COMPACT.attributes()),
+            attributes: invocation::with_common_attributes(COMPACT.attributes()),
         }
     }
 

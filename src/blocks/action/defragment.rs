@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id, size};
+use super::invocation::{
+    self, COMMON, Invocation, MaintenanceBackend, format_bytes, server_name_or_id, surveyed_members,
+};
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::membership::maintenance::{SurveyedMember, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
@@ -30,7 +32,7 @@ impl Defragment {
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
-        let backend = invocation.members(progress).await?;
+        let backend = invocation.connect_to_members(progress).await?;
         let freed = defragment(
             &backend,
             &backend.session,
@@ -38,17 +40,17 @@ impl Defragment {
             &backend.limits,
         )
         .await;
-        let freed = freed.map_err(|obstacle| invocation.explain(obstacle))?;
+        let freed = freed.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
         let bytes = freed.iter().copied().fold(0, u64::saturating_add);
-        progress.report(format!("{} freed on {} members", size(bytes), freed.len()));
+        progress.report(format!("{} freed on {} members", format_bytes(bytes), freed.len()));
         Ok(())
     }
 }
 
 #[async_trait]
-impl Backend for Members<'_> {
+impl Backend for MaintenanceBackend<'_> {
     fn members_and_leader(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
-        (members(survey), survey.leader_id)
+        (surveyed_members(survey), survey.leader_id)
     }
 
     fn leader_preference(&self) -> LeaderPreference {
@@ -70,7 +72,7 @@ impl Backend for Members<'_> {
         let free = free_space::free_bytes(&host, &survey.voter_servers.cluster_name).await?;
         let mut in_use = survey.healthy_statuses.get(&id)?.db_size_in_use?;
         if free < free_bytes_to_defragment(in_use) {
-            in_use = in_use_now(self, &name).await.unwrap_or(in_use);
+            in_use = fresh_db_size_in_use(self, &name).await.unwrap_or(in_use);
         }
         Some((name, in_use, free))
     }
@@ -78,9 +80,9 @@ impl Backend for Members<'_> {
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
         let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
         let name = server_name_or_id(seen, id);
-        let failed = |why: String| match invocation.remaining().is_zero() {
-            true => invocation.timed_out(&format!("The member on {name} was being defragmented: {why}")),
-            false => invocation.trouble("was not defragmented", format!("The member on {name}: {why}.")),
+        let failed = |why: String| match invocation.remaining_time().is_zero() {
+            true => invocation.timeout_error(&format!("The member on {name} was being defragmented: {why}")),
+            false => invocation.cluster_error("was not defragmented", format!("The member on {name}: {why}.")),
         };
         let api = etcd_client
             .member_api(&name, QUERY_TIMEOUT)
@@ -92,31 +94,39 @@ impl Backend for Members<'_> {
             .map_err(|error| failed(error.to_string()))?;
         progress.report(format!(
             "{name}: the database has {}, of which {} are in use",
-            size(before.db_size.unwrap_or(0)),
-            size(before.db_size_in_use.unwrap_or(0))
+            format_bytes(before.db_size.unwrap_or(0)),
+            format_bytes(before.db_size_in_use.unwrap_or(0))
         ));
-        api.defragment(invocation.remaining())
+        api.defragment(invocation.remaining_time())
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let after = serves_again(invocation, &api, &before).await.map_err(failed)?;
+        let after = wait_until_serving_again(invocation, &api, &before)
+            .await
+            .map_err(failed)?;
         let now = after.db_size.unwrap_or(0);
         let won = before.db_size.unwrap_or(0).saturating_sub(now);
-        progress.report(format!("{name}: {} now, {} freed", size(now), size(won)));
+        progress.report(format!(
+            "{name}: {} now, {} freed",
+            format_bytes(now),
+            format_bytes(won)
+        ));
         Ok(won)
     }
 }
 
 /// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that would cause them.
-async fn in_use_now(members: &Members<'_>, name: &str) -> Option<u64> {
+async fn fresh_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
     let api = members.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
-        api.force_backend_commit(members.invocation.remaining()).await.ok()?;
+        api.force_backend_commit(members.invocation.remaining_time())
+            .await
+            .ok()?;
     }
     api.status(QUERY_TIMEOUT).await.ok()?.db_size_in_use
 }
 
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.
-async fn serves_again(
+async fn wait_until_serving_again(
     invocation: &Invocation<'_>,
     api: &crate::etcd::api::MemberApi,
     before: &Status,
@@ -133,7 +143,7 @@ async fn serves_again(
             (Ok(_), Ok(())) => "it has not caught up".to_owned(),
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         };
-        if invocation.remaining().is_zero() {
+        if invocation.remaining_time().is_zero() {
             return Err(format!("it was defragmented, but does not serve requests yet: {last}"));
         }
         let waited = invocation
@@ -157,7 +167,7 @@ impl Action for Defragment {
         Schema {
             version: 0,
             description: "Defragments the members' databases to release their free space, one member at a time, with the leader last.",
-            attributes: invocation::attributes_with(vec![servers]),
+            attributes: invocation::with_common_attributes(vec![servers]),
         }
     }
 

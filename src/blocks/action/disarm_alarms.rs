@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, server_name_or_id};
+use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id};
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
@@ -40,18 +40,18 @@ impl DisarmAlarms {
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
-        let backend = invocation.members(progress).await?;
+        let backend = invocation.connect_to_members(progress).await?;
         let seen = invocation.survey(&backend.etcd_client).await?;
-        let alarms = raised(&invocation, &seen).await?;
+        let alarms = raised_alarms(&invocation, &seen).await?;
         // Under CORRUPT the lock is refused, and etcd ends no lease: the lock of a dead run would keep the alarm for ever.
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
-            return disarm(&backend, &seen, &alarms, corrupt).await;
+            return disarm_resolved_alarms(&backend, &seen, &alarms, corrupt).await;
         }
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
         // Another run may have disarmed them while this one waited.
-        let outcome = match raised(&invocation, &seen).await {
-            Ok(alarms) => disarm(&backend, &seen, &alarms, corrupt).await,
+        let outcome = match raised_alarms(&invocation, &seen).await {
+            Ok(alarms) => disarm_resolved_alarms(&backend, &seen, &alarms, corrupt).await,
             Err(error) => Err(error.into()),
         };
         turn.end().await;
@@ -59,13 +59,13 @@ impl DisarmAlarms {
     }
 }
 
-async fn raised(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+async fn raised_alarms(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
     let alarms = seen.api.alarms(QUERY_TIMEOUT).await;
-    alarms.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))
+    alarms.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))
 }
 
-async fn disarm(
-    backend: &Members<'_>,
+async fn disarm_resolved_alarms(
+    backend: &MaintenanceBackend<'_>,
     seen: &Survey,
     alarms: &BTreeSet<(u64, Alarm)>,
     corrupt: bool,
@@ -80,7 +80,7 @@ async fn disarm(
         let name = if listed {
             server_name_or_id(seen, *id)
         } else {
-            whose(*id)
+            unlisted_member_label(*id)
         };
         let fit = match alarm {
                 // Its database left with it.
@@ -110,7 +110,7 @@ async fn disarm(
             }
             Ok(()) => {
                 let disarmed = seen.api.disarm_alarm(*id, *alarm, QUERY_TIMEOUT).await;
-                disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
+                disarmed.map_err(|error| invocation.cluster_error("still has the alarm", format!("{error}.")))?;
                 progress.report(format!("{name}: {alarm} is disarmed"));
             }
         }
@@ -119,7 +119,7 @@ async fn disarm(
 }
 
 /// The name for the alarm of a member that isn't listed.
-fn whose(id: u64) -> String {
+fn unlisted_member_label(id: u64) -> String {
     if id == UNKNOWN_CORRUPT_MEMBER_ID {
         "the whole cluster".to_owned()
     } else {
@@ -147,7 +147,7 @@ impl Action for DisarmAlarms {
         Schema {
             version: 0,
             description: "Disarms alarms whose cause is resolved, so that the cluster accepts writes again.",
-            attributes: invocation::attributes_with(DISARM.attributes()),
+            attributes: invocation::with_common_attributes(DISARM.attributes()),
         }
     }
 

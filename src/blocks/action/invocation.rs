@@ -1,8 +1,8 @@
 //! One invocation of an action: its cluster, its connections and its deadline.
 
 mod attributes;
+mod byte_size;
 mod members;
-mod size;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,16 +22,16 @@ use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
-pub(super) use attributes::{COMMON, attributes_with, validate};
-pub(super) use members::{Members, members, server_name_or_id};
-pub(super) use size::size;
+pub(super) use attributes::{COMMON, validate, with_common_attributes};
+pub(super) use byte_size::format_bytes;
+pub(super) use members::{MaintenanceBackend, server_name_or_id, surveyed_members};
 
-const TIMEOUT: Duration = Duration::from_secs(600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One run of an action on a cluster.
 pub(super) struct Invocation<'a> {
     pub connections: &'a Connections,
-    pub model: ClusterModel,
+    pub cluster: ClusterModel,
     pub topology: Topology,
     pub deadline: Instant,
 }
@@ -45,7 +45,7 @@ impl<'a> Invocation<'a> {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_of_cluster_argument(config, COMMON.cluster(), &mut diagnostics);
         let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());
-        let model =
+        let cluster =
             from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
@@ -55,10 +55,10 @@ impl<'a> Invocation<'a> {
             }
             return Err(diagnostics);
         };
-        let deadline = Instant::now() + timeouts::parse_or_default(config, COMMON.timeout(), TIMEOUT)?;
+        let deadline = Instant::now() + timeouts::parse_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?;
         Ok(Self {
             connections,
-            model,
+            cluster,
             topology,
             deadline,
         })
@@ -68,12 +68,12 @@ impl<'a> Invocation<'a> {
     ///
     /// # Errors
     /// If none was reached.
-    pub(super) async fn etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
+    pub(super) async fn connect_etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
         let within = QUERY_TIMEOUT * 3;
-        client_with_borrowed_certificate(self.connections, &self.model, &self.topology, within)
+        client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, within)
             .await
             .map_err(|why| {
-                self.trouble(
+                self.cluster_error(
                     "can't be queried",
                     format!("The action could not connect to etcd through any server of the cluster: {why}."),
                 )
@@ -87,102 +87,105 @@ impl<'a> Invocation<'a> {
     /// If there is no quorum.
     pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
         let survey = survey_for_member(etcd_client, "", None, &self.topology).await;
-        survey.ok_or_else(|| self.explain(MaintenanceError::NoQuorum))
+        survey.ok_or_else(|| self.maintenance_error(MaintenanceError::NoQuorum))
     }
 
     /// Connects to the members, for the loops of [`crate::core::reconcile::maintenance`].
     ///
     /// # Errors
     /// If no server was reached.
-    pub(super) async fn members<'s>(&'s self, progress: &'s ProgressReporter) -> Result<Members<'s>, Diagnostic> {
-        Ok(Members {
+    pub(super) async fn connect_to_members<'s>(
+        &'s self,
+        progress: &'s ProgressReporter,
+    ) -> Result<MaintenanceBackend<'s>, Diagnostic> {
+        Ok(MaintenanceBackend {
             invocation: self,
-            etcd_client: self.etcd_client().await?,
-            session: self.connections.session(self.model.token()),
+            etcd_client: self.connect_etcd_client().await?,
+            session: self.connections.session(self.cluster.token()),
             limits: self
                 .connections
                 .call_limits(self.deadline)
-                .map_err(|_| self.stopped())?,
+                .map_err(|_| self.interrupted_error())?,
             progress,
         })
     }
 
     /// The error for an action that ended early.
-    pub(super) fn explain(&self, obstacle: MaintenanceError<Diagnostic>) -> Diagnostic {
+    pub(super) fn maintenance_error(&self, obstacle: MaintenanceError<Diagnostic>) -> Diagnostic {
         let code = obstacle.code();
         let error = match obstacle {
-            MaintenanceError::NoQuorum => self.trouble(
+            MaintenanceError::NoQuorum => self.cluster_error(
                 "has no quorum",
                 "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
                  of the members back, and invoke the action again.",
             ),
-            MaintenanceError::TurnTimedOut(error) => self.busy(&error),
-            MaintenanceError::Timeout => self.timed_out("The action was asking the members"),
-            MaintenanceError::Interrupted => self.stopped(),
+            MaintenanceError::TurnTimedOut(error) => self.cluster_busy_error(&error),
+            MaintenanceError::Timeout => self.timeout_error("The action was asking the members"),
+            MaintenanceError::Interrupted => self.interrupted_error(),
             MaintenanceError::RestartRefused { server, refusal, unhealthy_servers } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");
                 if !unhealthy_servers.is_empty() {
                     detail += &format!("\n\nThe members on these servers are down: {}. Bring these members back, and invoke the action \
                         again.", unhealthy_servers.join(", "));
                 }
-                self.trouble("was not restarted completely", detail)
+                self.cluster_error("was not restarted completely", detail)
             }
             MaintenanceError::MembershipChangePending(name) => {
                 let detail = format!(
                     "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \
                      then this action."
                 );
-                self.trouble("was not restarted completely", detail)
+                self.cluster_error("was not restarted completely", detail)
             }
-            MaintenanceError::DefragmentRefused(why) => self.trouble("was not defragmented completely", format!("{why}.")),
+            MaintenanceError::DefragmentRefused(why) => self.cluster_error("was not defragmented completely", format!("{why}.")),
             MaintenanceError::NotEnoughFreeSpace { server, free_bytes, needed_bytes } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
                      reserve of 61 MiB for the next WAL file. etcd would exit \
                      on a full disk. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
                      them in `servers`.",
-                    size(free_bytes),
-                    size(needed_bytes)
+                    format_bytes(free_bytes),
+                    format_bytes(needed_bytes)
                 );
-                self.trouble("was not defragmented completely", detail)
+                self.cluster_error("was not defragmented completely", detail)
             }
             MaintenanceError::StepFailed(error) => error,
         };
         error.with_default_code(Some(code))
     }
 
-    fn busy(&self, error: &dyn std::fmt::Display) -> Diagnostic {
-        self.trouble("is being changed", format!("Nothing was done: {error}."))
+    fn cluster_busy_error(&self, error: &dyn std::fmt::Display) -> Diagnostic {
+        self.cluster_error("is being changed", format!("Nothing was done: {error}."))
     }
 
     /// The servers that are named in `servers`, or all.
     pub(super) fn selected_servers(&self, config: &Value) -> BTreeSet<String> {
         match config.known(COMMON.servers()) {
             Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-            None => self.model.servers.keys().cloned().collect(),
+            None => self.cluster.servers.keys().cloned().collect(),
         }
     }
 
-    pub(super) fn remaining(&self) -> Duration {
+    pub(super) fn remaining_time(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
-        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(COMMON.cluster())
+    pub(super) fn cluster_error(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
+        Diagnostic::error(format!("Cluster {} {what}", self.cluster.name), detail).at(COMMON.cluster())
     }
 
     /// `seen` says how far the action had come.
-    pub(super) fn timed_out(&self, seen: &str) -> Diagnostic {
+    pub(super) fn timeout_error(&self, seen: &str) -> Diagnostic {
         let detail = format!(
             "The action's `timeout` expired. {seen}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
-        self.trouble("has an unfinished action", detail)
+        self.cluster_error("has an unfinished action", detail)
             .with_default_code(Some(MaintenanceError::<Diagnostic>::Timeout.code()))
     }
 
-    pub(super) fn stopped(&self) -> Diagnostic {
-        self.trouble(
+    pub(super) fn interrupted_error(&self) -> Diagnostic {
+        self.cluster_error(
             "has an unfinished action",
             "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )

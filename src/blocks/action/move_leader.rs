@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, Members, members, server_name_or_id};
+use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id, surveyed_members};
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
@@ -38,16 +38,20 @@ impl MoveLeader {
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
-        let backend = invocation.members(progress).await?;
+        let backend = invocation.connect_to_members(progress).await?;
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
-        let outcome = to(&backend, &seen, config.known(MOVE.server())).await;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
+        let outcome = choose_and_move_leader(&backend, &seen, config.known(MOVE.server())).await;
         turn.end().await;
         Ok(outcome?)
     }
 }
 
-async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Result<(), Diagnostic> {
+async fn choose_and_move_leader(
+    backend: &MaintenanceBackend<'_>,
+    seen: &Survey,
+    wanted: Option<&str>,
+) -> Result<(), Diagnostic> {
     let progress = backend.progress;
     let refused = |why: String| {
         let at = if wanted.is_some() {
@@ -60,7 +64,7 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
             .with_default_code(Some(RefusalCode::ActionNoLeaderCandidate.into()))
     };
     let preference = backend.etcd_client.leader_preference();
-    let mut members = members(seen);
+    let mut members = surveyed_members(seen);
     if wanted.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
         let names: Vec<String> = seen.member_list.healthy_servers().into_iter().collect();
@@ -101,7 +105,7 @@ impl Action for MoveLeader {
         Schema {
             version: 0,
             description: "Moves the leadership to another member.",
-            attributes: invocation::attributes_with(MOVE.attributes()),
+            attributes: invocation::with_common_attributes(MOVE.attributes()),
         }
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use self::reboot::Reboots;
-use super::invocation::{self, COMMON, Invocation, Members};
+use self::reboot::Rebooter;
+use super::invocation::{self, COMMON, Invocation, MaintenanceBackend};
 use crate::backend::etcd::member::restart;
 use crate::config::distribution::Distribution;
 use crate::core::membership::consistency::DataDivergence;
@@ -37,11 +37,11 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 /// The default `timeout` with reboots. A physical machine may need ten minutes.
-const WITH_REBOOTS: Duration = Duration::from_secs(3600);
+const DEFAULT_TIMEOUT_WITH_REBOOTS: Duration = Duration::from_secs(3600);
 
 attributes! {
     /// The attributes that only this action has.
-    struct Own as RESTART {
+    struct Arguments as RESTART {
         /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then defaults to `1h`.
         reboot: bool,
         /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. The action does not protect the quorum or the workloads of those services.
@@ -63,19 +63,21 @@ impl Restart {
         let mut invocation = Invocation::from_config(&self.connections, config)?;
         let is_set = |option| config.known(option) == Some(true);
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
-            invocation.deadline = tokio::time::Instant::now() + WITH_REBOOTS;
+            invocation.deadline = tokio::time::Instant::now() + DEFAULT_TIMEOUT_WITH_REBOOTS;
         }
-        let reboots = is_set(RESTART.reboot()).then(|| Reboots {
+        let rebooter = is_set(RESTART.reboot()).then(|| Rebooter {
             invocation: &invocation,
-            allows_shared: is_set(RESTART.allow_shared_machines()),
+            allows_shared_machines: is_set(RESTART.allow_shared_machines()),
         });
-        if let Some(reboots) = &reboots {
-            reboots.check(&invocation.selected_servers(config)).await?;
+        if let Some(rebooter) = &rebooter {
+            rebooter
+                .check_all_may_reboot(&invocation.selected_servers(config))
+                .await?;
         }
-        let members = invocation.members(progress).await?;
-        let backend = Restarting {
+        let members = invocation.connect_to_members(progress).await?;
+        let backend = RestartBackend {
             members: &members,
-            reboots,
+            rebooter,
         };
         let restarted = rolling_restart(
             &backend,
@@ -84,12 +86,12 @@ impl Restart {
             &members.limits,
         )
         .await;
-        Ok(restarted.map_err(|obstacle| invocation.explain(obstacle))?)
+        Ok(restarted.map_err(|obstacle| invocation.maintenance_error(obstacle))?)
     }
 }
 
-fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
-    invocation.trouble("has a member that did not come back after its restart",
+fn restart_failed_error(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
+    invocation.cluster_error("has a member that did not come back after its restart",
         format!(
             "Server {name}: {why}. No further member was restarted. Run `terraform plan` to see the member's state, repair the member, and invoke \
              this action again with the remaining `servers`."
@@ -98,14 +100,14 @@ fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnos
 }
 
 /// The members, with the way in which they are restarted.
-struct Restarting<'a> {
-    members: &'a Members<'a>,
-    reboots: Option<Reboots<'a>>,
+struct RestartBackend<'a> {
+    members: &'a MaintenanceBackend<'a>,
+    rebooter: Option<Rebooter<'a>>,
 }
 
-impl Restarting<'_> {
+impl RestartBackend<'_> {
     /// The closed peer ports between this member and those that answered `before`.
-    async fn closed(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
+    async fn closed_peer_ports(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
         closed_ports::find_closed_ports_of_member(
             &self.members.etcd_client,
             name,
@@ -116,7 +118,7 @@ impl Restarting<'_> {
 }
 
 #[async_trait]
-impl EtcdAdmin for Restarting<'_> {
+impl EtcdAdmin for RestartBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
@@ -143,12 +145,12 @@ impl EtcdAdmin for Restarting<'_> {
 }
 
 #[async_trait]
-impl Fleet for Restarting<'_> {
+impl Fleet for RestartBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
         let invocation = self.members.invocation;
         stale_connections::close_in_cluster(
             invocation.connections,
-            &invocation.model,
+            &invocation.cluster,
             &invocation.topology,
             Some(&self.members.etcd_client),
         )
@@ -157,7 +159,7 @@ impl Fleet for Restarting<'_> {
 }
 
 #[async_trait]
-impl Backend for Restarting<'_> {
+impl Backend for RestartBackend<'_> {
     type NotReadyReason = String;
 
     fn server_count(&self) -> usize {
@@ -167,36 +169,38 @@ impl Backend for Restarting<'_> {
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
         let invocation = self.members.invocation;
         let server = invocation
-            .model
+            .cluster
             .server(name)
-            .map_err(|error| failed(invocation, name, &error))?;
+            .map_err(|error| restart_failed_error(invocation, name, &error))?;
         let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, false).await;
-        let host = host.map_err(|error| failed(invocation, name, &error))?;
+        let host = host.map_err(|error| restart_failed_error(invocation, name, &error))?;
         let seen = observe_service::observe_member_service(
             &host,
-            &invocation.model,
+            &invocation.cluster,
             &unit_name(invocation.topology.cluster_name()),
         )
         .await;
-        let sight = seen.map_err(|error| failed(invocation, name, &error))?.member;
+        let sight = seen
+            .map_err(|error| restart_failed_error(invocation, name, &error))?
+            .member;
         if sight.is_running && !sight.has_data {
-            return Err(invocation.explain(MaintenanceError::RestartRefused {
+            return Err(invocation.maintenance_error(MaintenanceError::RestartRefused {
                 server: name.to_owned(),
                 refusal: MemberRefusal::WalDeleted,
                 unhealthy_servers: Vec::new(),
             }));
         }
-        if let Some(reboots) = &self.reboots {
+        if let Some(reboots) = &self.rebooter {
             self.members.progress.report(format!("{name} is being rebooted"));
             return reboots.reboot(name, &survey.member_list.healthy_servers()).await;
         }
         self.members.progress.report(format!("{name} is being restarted"));
-        let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
+        let ran = restart::restart(&host, &invocation.cluster, invocation.remaining_time()).await;
         ran.map_err(|error| match error {
             RunError::TimedOut { .. } => {
-                invocation.timed_out(&format!("The restart of the member on {name} had not finished"))
+                invocation.timeout_error(&format!("The restart of the member on {name} had not finished"))
             }
-            error => failed(invocation, name, &error),
+            error => restart_failed_error(invocation, name, &error),
         })
     }
 
@@ -230,13 +234,13 @@ impl Backend for Restarting<'_> {
         if let Some((from, to)) = pairs::disconnected_pairs(&all, &reached).first() {
             return Err(format!("{from} is not connected to {to}"));
         }
-        let closed = self.closed(name, before).await;
+        let closed = self.closed_peer_ports(name, before).await;
         closed.first().map_or(Ok(()), |one| Err(one.to_string()))
     }
 
     async fn check_peer_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
         let (mut closed, answer) = tokio::join!(
-            self.closed(name, before),
+            self.closed_peer_ports(name, before),
             self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
         );
         // A member that is still starting may not listen yet.
@@ -249,7 +253,7 @@ impl Backend for Restarting<'_> {
              action again with the remaining `servers`.",
             closed_ports::describe_with_advice(&closed)
         );
-        Err(self.members.invocation.trouble("has a closed peer port", detail))
+        Err(self.members.invocation.cluster_error("has a closed peer port", detail))
     }
 
     fn report_restarted(&self, name: &str, after: Duration) {
@@ -259,7 +263,7 @@ impl Backend for Restarting<'_> {
     }
 
     fn restart_timeout_error(&self, name: &str, last: String) -> Diagnostic {
-        self.members.invocation.timed_out(&format!(
+        self.members.invocation.timeout_error(&format!(
             "The member on {name} was restarted, and did not become healthy: {last}. No further member was restarted"
         ))
     }
@@ -278,7 +282,7 @@ impl Action for Restart {
         Schema {
             version: 0,
             description: "Performs a rolling restart of the members, or a rolling reboot of their machines: one at a time, the leader last, and only if the cluster keeps its quorum.",
-            attributes: invocation::attributes_with([vec![servers], RESTART.attributes()].concat()),
+            attributes: invocation::with_common_attributes([vec![servers], RESTART.attributes()].concat()),
         }
     }
 

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, size};
-use crate::blocks::snapshot::diagnostics::{explain, warnings};
+use super::invocation::{self, COMMON, Invocation, format_bytes};
+use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
 use crate::blocks::snapshot::model::{self, SnapshotModel};
-use crate::blocks::snapshot::take::{Progress as Step, Taking};
+use crate::blocks::snapshot::take::{Progress as Step, SnapshotJob};
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -17,7 +17,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 
 /// How many bytes are between two lines of progress.
-const LINE_EVERY: u64 = 256 * 1024 * 1024;
+const BYTES_PER_PROGRESS_LINE: u64 = 256 * 1024 * 1024;
 
 pub struct Snapshot {
     connections: Arc<Connections>,
@@ -39,39 +39,41 @@ impl Snapshot {
         let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
         let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
         let place = wanted
-            .place()
+            .destination()
             .ok_or_else(|| unread("neither path nor directory is set".to_owned()))?;
         let said = AtomicU64::new(0);
-        let taking = Taking {
+        let taking = SnapshotJob {
             connections: &self.connections,
-            cluster: &invocation.model,
+            cluster: &invocation.cluster,
             topology: &invocation.topology,
-            member: config.known(SNAPSHOT.member()),
-            place: &place,
-            recipients: wanted.age_recipients.clone(),
-            stop: &context.stop,
-            progress: &|step| match step {
-                Step::From(member) => progress.report(format!("taking the snapshot from the member on {member}")),
-                Step::Written(written, total) => {
-                    let lines = written / LINE_EVERY;
+            requested_member: config.known(SNAPSHOT.member()),
+            destination: &place,
+            age_recipients: wanted.age_recipients.clone(),
+            stop_token: &context.stop,
+            on_progress: &|step| match step {
+                Step::MemberChosen(member) => {
+                    progress.report(format!("taking the snapshot from the member on {member}"))
+                }
+                Step::BytesWritten(written, total) => {
+                    let lines = written / BYTES_PER_PROGRESS_LINE;
                     if said.swap(lines, Ordering::Relaxed) < lines {
-                        progress.report(format!("{} of {}", size(written), size(total)));
+                        progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
                     }
                 }
             },
         };
-        let taken = tokio::time::timeout(invocation.remaining(), taking.take()).await;
+        let taken = tokio::time::timeout(invocation.remaining_time(), taking.run()).await;
         let taken = taken.map_err(|_| {
-            invocation.trouble(
+            invocation.cluster_error(
                 "was not backed up in time",
                 "The snapshot did not finish in time. Raise the action's `timeout`.",
             )
         })?;
-        let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
+        let taken = taken.map_err(|error| snapshot_failed_error(&error, &invocation.cluster.name, &place))?;
         progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
             taken.file,
-            size(taken.snapshot_info.size),
+            format_bytes(taken.snapshot_info.size),
             taken.snapshot_info.revision,
             taken.snapshot_info.sha256
         ));
@@ -79,7 +81,7 @@ impl Snapshot {
         let pruned = store
             .prune(
                 &place,
-                invocation.model.snapshot_name_and_cutoff(),
+                invocation.cluster.snapshot_name_and_cutoff(),
                 wanted.retention(),
                 &taken.file,
             )
@@ -87,7 +89,7 @@ impl Snapshot {
         for file in pruned.iter().flat_map(|pruned| &pruned.deleted_paths) {
             progress.report(format!("deleted the old snapshot {file}"));
         }
-        Ok(warnings(&taken, &pruned))
+        Ok(stored_snapshot_warnings(&taken, &pruned))
     }
 }
 
@@ -98,7 +100,7 @@ impl Action for Snapshot {
     }
 
     fn schema(&self) -> Schema {
-        let attributes = invocation::attributes_with(vec![
+        let attributes = invocation::with_common_attributes(vec![
             SNAPSHOT.path().attribute(),
             SNAPSHOT.directory().attribute(),
             SNAPSHOT.keep().attribute(),
@@ -116,8 +118,8 @@ impl Action for Snapshot {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
-        model::validate_place(config, &mut diagnostics);
-        diagnostics.extend(crate::blocks::snapshot::encryption::snapshot_warning(
+        model::validate_destination(config, &mut diagnostics);
+        diagnostics.extend(crate::blocks::snapshot::encryption::snapshot_encryption_warning(
             &Value::Null,
             config,
         ));

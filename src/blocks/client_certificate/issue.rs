@@ -13,19 +13,19 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-pub struct Issued {
+pub struct IssuedCertificate {
     certificate: String,
     private_key: PrivateKeyPem,
-    trusted: String,
+    trusted_ca_pem: String,
     expires_at: OffsetDateTime,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// The configuration with what was issued.
     pub fn into_value(self, mut config: Value) -> Value {
         config.set(CERTIFICATE.certificate_pem(), self.certificate);
         config.set(CERTIFICATE.private_key_pem(), self.private_key.expose());
-        config.set(CERTIFICATE.ca_pem(), self.trusted);
+        config.set(CERTIFICATE.ca_pem(), self.trusted_ca_pem);
         config.set(
             CERTIFICATE.expires_at(),
             self.expires_at.format(&Rfc3339).unwrap_or_default(),
@@ -38,7 +38,7 @@ impl Issued {
 ///
 /// # Errors
 /// If the authority or its key is not there.
-pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagnostic> {
+pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertificate, Diagnostic> {
     let text = |field: Field<String>| config.known(field).map(str::to_owned);
     let client = CERTIFICATE.cluster().certificate_authorities().client();
     let name = text(CERTIFICATE.cluster().name()).unwrap_or_default();
@@ -76,10 +76,10 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
             CaKeyError::InvalidCa(_) => at(format!("{error}.")),
         })?;
     let info = parse(&leaf.cert_pem).map_err(|error| at(format!("{error}.")))?;
-    Ok(Issued {
+    Ok(IssuedCertificate {
         certificate: leaf.cert_pem,
         private_key: leaf.key_pem,
-        trusted: text(client.trusted()).unwrap_or(certificate),
+        trusted_ca_pem: text(client.trusted()).unwrap_or(certificate),
         expires_at: info.not_after,
     })
 }

@@ -34,8 +34,10 @@ pub fn validate(config: &Value) -> Diagnostics {
         diagnostics
             .push(Diagnostic::from(SharedWarning::LifetimeInMinutes { lifetime: text }).at(CERTIFICATE.lifetime()));
     }
-    if let (Ok(Some(before)), Ok(lifetime)) = (duration(config, CERTIFICATE.renew_before()), lifetime(config))
-        && before >= lifetime
+    if let (Ok(Some(before)), Ok(lifetime)) = (
+        parse_duration_attribute(config, CERTIFICATE.renew_before()),
+        lifetime(config),
+    ) && before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
         let text = "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
@@ -49,7 +51,7 @@ pub fn validate(config: &Value) -> Diagnostics {
 ///
 /// # Errors
 /// If it is no duration, or out of its bounds.
-pub fn duration(config: &Value, name: Field<String>) -> Result<Option<Duration>, Diagnostic> {
+pub fn parse_duration_attribute(config: &Value, name: Field<String>) -> Result<Option<Duration>, Diagnostic> {
     let Some(text) = config.known(name) else {
         return Ok(None);
     };
@@ -76,7 +78,7 @@ pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
     } else {
         DEFAULT_EPHEMERAL_LIFETIME
     };
-    Ok(duration(config, CERTIFICATE.lifetime())?.unwrap_or(default))
+    Ok(parse_duration_attribute(config, CERTIFICATE.lifetime())?.unwrap_or(default))
 }
 
 /// How long before its end a certificate of the state is renewed.
@@ -85,7 +87,7 @@ pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
 /// If it is no duration.
 pub fn renew_before(config: &Value) -> Result<Duration, Diagnostic> {
     let lifetime = lifetime(config)?;
-    Ok(duration(config, CERTIFICATE.renew_before())?.unwrap_or(lifetime / 3))
+    Ok(parse_duration_attribute(config, CERTIFICATE.renew_before())?.unwrap_or(lifetime / 3))
 }
 
 #[cfg(test)]

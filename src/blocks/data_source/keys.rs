@@ -26,7 +26,7 @@ use crate::plugin::verbatim::as_safe_text;
 
 attributes! {
     /// The data source.
-    struct Read as KEYS {
+    struct KeysAttributes as KEYS {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The single key to read. Set either `key` or `prefix`.
         key: String,
@@ -51,7 +51,7 @@ impl Keys {
         Self { connections }
     }
 
-    async fn list(&self, config: &Value, range: &KeyRange) -> Result<(Value, Diagnostics), AccessError> {
+    async fn read_key_range(&self, config: &Value, range: &KeyRange) -> Result<(Value, Diagnostics), AccessError> {
         let api = TargetCluster::from_block(&self.connections, config)?
             .connect_with_retries(Instant::now() + REFRESH_TIMEOUT)
             .await?;
@@ -65,7 +65,7 @@ impl Keys {
         };
         let (mut values, mut encoded) = (BTreeMap::new(), BTreeMap::new());
         for stored in &keys {
-            let name = name(&stored.key, config)?;
+            let name = key_as_text(&stored.key, config)?;
             values.insert(name.to_owned(), Value::from(as_safe_text(&stored.value).ok()));
             encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
         }
@@ -83,7 +83,7 @@ impl Keys {
 }
 
 /// A name that the configuration has written passes with any characters.
-fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> {
+fn key_as_text<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> {
     let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
     match asked.filter(|asked| asked.as_bytes() == key) {
         Some(asked) => Ok(asked),
@@ -92,7 +92,7 @@ fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> 
     }
 }
 
-fn range(config: &Value) -> Result<KeyRange, Diagnostic> {
+fn configured_key_range(config: &Value) -> Result<KeyRange, Diagnostic> {
     let detail = "Set either `key`, which can't be empty, or `prefix`.";
     KeyRange::new(config.known(KEYS.key()), config.known(KEYS.prefix()), None)
         .map_err(|_| Diagnostic::error("Invalid `key` or `prefix`", detail).at(KEYS.key()))
@@ -116,13 +116,17 @@ impl DataSource for Keys {
         let is_known = [KEYS.key(), KEYS.prefix()]
             .iter()
             .all(|part| !config.get(*part).is_unknown());
-        range(config).err().filter(|_| is_known).into_iter().collect()
+        configured_key_range(config)
+            .err()
+            .filter(|_| is_known)
+            .into_iter()
+            .collect()
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
-        let read = match range(&config) {
+        let read = match configured_key_range(&config) {
             Ok(range) => self
-                .list(&config, &range)
+                .read_key_range(&config, &range)
                 .await
                 .map_err(|error| data_source_error("The keys", &error)),
             Err(error) => Err(error),

@@ -16,27 +16,27 @@ use crate::plugin::value::Value;
 use crate::store::ListedSnapshot;
 
 /// The state holds each one.
-const SHOWN: usize = 1000;
+const MAX_LISTED_SNAPSHOTS: usize = 1000;
 /// The revision of a cluster that was never written to.
-const EMPTY: i64 = 1;
+const EMPTY_CLUSTER_REVISION: i64 = 1;
 /// Servers name a snapshot when it begins, by their own clocks. So the revisions of one cluster may be out of order within this time.
-const AT_ONCE: time::Duration = time::Duration::minutes(15);
+const ORDER_TOLERANCE: time::Duration = time::Duration::minutes(15);
 
 attributes! {
     /// The data source.
-    struct Listing as SNAPSHOTS {
+    struct SnapshotsAttributes as SNAPSHOTS {
         /// Where to look for snapshots: `s3://bucket/prefix` with everything below it, or one directory on the machine that runs Terraform.
         directory: String [required, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required],
         /// Up to 1000 snapshots, the newest first.
-        snapshots: Vec<Stored> [computed],
+        snapshots: Vec<StoredSnapshot> [computed],
         /// The newest of `snapshots`. Snapshots of an empty cluster are skipped if an older snapshot has data. Null if there is no snapshot.
-        newest: Stored [computed],
+        newest: StoredSnapshot [computed],
     }
 
     /// One snapshot.
-    struct Stored as STORED {
+    struct StoredSnapshot as STORED {
         /// The path of the snapshot, for `restore.snapshot_file`.
         file: String [computed, verbatim],
         /// When the snapshot was taken, in RFC 3339.
@@ -60,7 +60,7 @@ impl Snapshots {
     }
 }
 
-fn value(listed: &ListedSnapshot) -> Value {
+fn snapshot_value(listed: &ListedSnapshot) -> Value {
     object!(STORED {
         file: listed.path.as_str(),
         taken_at: listed.name.taken_at_rfc3339(),
@@ -71,13 +71,13 @@ fn value(listed: &ListedSnapshot) -> Value {
 }
 
 /// The warning if the latest snapshot can't be a later one of the cluster that took an older one.
-fn dropped(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
+fn revision_dropped_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let latest = oldest_first.last()?;
     let folder = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let is_before = |one: &&ListedSnapshot| {
-        latest.name.revision == EMPTY
+        latest.name.revision == EMPTY_CLUSTER_REVISION
             || folder(one) == folder(latest)
-            || one.name.taken_at + AT_ONCE < latest.name.taken_at
+            || one.name.taken_at + ORDER_TOLERANCE < latest.name.taken_at
     };
     let before = oldest_first
         .iter()
@@ -86,7 +86,7 @@ fn dropped(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let warning = SharedWarning::SnapshotRevisionDropped {
         newest: &latest.path,
         older: &before.path,
-        is_selected: latest.name.revision > EMPTY,
+        is_selected: latest.name.revision > EMPTY_CLUSTER_REVISION,
     };
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
 }
@@ -112,12 +112,20 @@ impl DataSource for Snapshots {
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list_snapshots(folder, cluster, clock::now()).await {
             Ok(listed) => {
-                let newest = listed.iter().rfind(|one| one.name.revision > EMPTY).or(listed.last());
-                state.set(SNAPSHOTS.newest(), newest.map(value));
-                diagnostics.extend(dropped(&listed));
+                let newest = listed
+                    .iter()
+                    .rfind(|one| one.name.revision > EMPTY_CLUSTER_REVISION)
+                    .or(listed.last());
+                state.set(SNAPSHOTS.newest(), newest.map(snapshot_value));
+                diagnostics.extend(revision_dropped_warning(&listed));
                 state.set(
                     SNAPSHOTS.snapshots(),
-                    listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),
+                    listed
+                        .iter()
+                        .rev()
+                        .take(MAX_LISTED_SNAPSHOTS)
+                        .map(snapshot_value)
+                        .collect::<Vec<_>>(),
                 );
             }
             Err(error) => {

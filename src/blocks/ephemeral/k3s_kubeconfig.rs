@@ -16,11 +16,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 
-const WITHIN: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 attributes! {
     /// The ephemeral resource.
-    struct Kubeconfig as KUBECONFIG {
+    struct KubeconfigAttributes as KUBECONFIG {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         cluster: K3sClusterModel [required, nested(vec![
             K3S_CLUSTER.name().as_described_input("The name of the cluster.").required(),
@@ -58,9 +58,13 @@ impl K3sKubeconfig {
         let Some(server) = cluster.servers.get(name) else {
             return Err(failed("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
-        let host = self.connections.connect(server, WITHIN, false).await.map_err(|error| {
-            failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
-        })?;
+        let host = self
+            .connections
+            .connect(server, CONNECT_TIMEOUT, false)
+            .await
+            .map_err(|error| {
+                failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
+            })?;
         let text = read_kubeconfig(&host)
             .await
             .map_err(|error| failed(error.to_string()))?;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{servers_parameter, topology, wrong};
+use super::{argument_error, parse_topology, servers_parameter};
 use crate::config::model::firewall_flows::{
     EXTERNAL_SERVICES, Flow, LINK_SERVICE, PEER_SERVICE, flows_between_k3s_nodes, flows_between_servers, flows_type,
     is_outbound_only,
@@ -36,7 +36,7 @@ impl Function for PeerFlows {
     }
 
     fn parameters(&self) -> Vec<Parameter> {
-        vec![planned_servers()]
+        vec![servers_parameter_with_unknowns()]
     }
 
     fn return_type(&self) -> Type {
@@ -65,7 +65,7 @@ impl Function for K3sFlows {
     }
 
     fn parameters(&self) -> Vec<Parameter> {
-        vec![planned_servers()]
+        vec![servers_parameter_with_unknowns()]
     }
 
     fn return_type(&self) -> Type {
@@ -74,7 +74,7 @@ impl Function for K3sFlows {
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
         let (servers, remote_agents) = match arguments {
-            [servers, options] => (std::slice::from_ref(servers), remote_agents(options)?),
+            [servers, options] => (std::slice::from_ref(servers), remote_agents_option(options)?),
             _ => (arguments, &Value::Null),
         };
         if remote_agents.is_unknown() {
@@ -110,7 +110,7 @@ impl Function for AccessFlows {
 
     fn parameters(&self) -> Vec<Parameter> {
         vec![
-            planned_servers(),
+            servers_parameter_with_unknowns(),
             Parameter {
                 name: "sources",
                 r#type: Type::Map(Box::new(Type::Map(Box::new(Type::String)))),
@@ -126,9 +126,12 @@ impl Function for AccessFlows {
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
         let [servers, sources] = arguments else {
-            return Err(wrong(0, "two arguments are needed: servers and sources".into()));
+            return Err(argument_error(
+                0,
+                "two arguments are needed: servers and sources".into(),
+            ));
         };
-        let Some(servers) = checked(servers)? else {
+        let Some(servers) = validated_servers(servers)? else {
             return Ok(Value::Unknown);
         };
         let Some(sources) = sources.as_map() else {
@@ -139,7 +142,7 @@ impl Function for AccessFlows {
             let Some(service) = EXTERNAL_SERVICES.iter().find(|service| service.purpose == purpose) else {
                 let known: Vec<&str> = EXTERNAL_SERVICES.iter().map(|service| service.purpose).collect();
                 let message = format!("{purpose:?} is not a known purpose: use one of {}", known.join(", "));
-                return Err(wrong(1, message));
+                return Err(argument_error(1, message));
             };
             let Some(ranges) = ranges.as_map() else {
                 return Ok(Value::Unknown);
@@ -165,16 +168,19 @@ impl Function for AccessFlows {
 }
 
 /// The one option of `k3s_flows`.
-fn remote_agents(options: &Value) -> Result<&Value, FunctionError> {
+fn remote_agents_option(options: &Value) -> Result<&Value, FunctionError> {
     let known = K3S_CLUSTER.remote_agents().as_str();
     match options.as_map().into_iter().flatten().find(|(name, _)| *name != known) {
-        Some((name, _)) => Err(wrong(1, format!("{name:?} is not an option: the only one is {known}"))),
+        Some((name, _)) => Err(argument_error(
+            1,
+            format!("{name:?} is not an option: the only one is {known}"),
+        )),
         None => Ok(options.entry(known)),
     }
 }
 
 /// The servers before all of their addresses are known.
-fn planned_servers() -> Parameter {
+fn servers_parameter_with_unknowns() -> Parameter {
     Parameter {
         allows_unknown: true,
         ..servers_parameter()
@@ -186,16 +192,16 @@ fn call_with_validated_servers(
     flows: impl Fn(&BTreeMap<String, Value>) -> Result<Value, String>,
 ) -> Result<Value, FunctionError> {
     let [servers] = arguments else {
-        return Err(wrong(0, "one argument is needed: servers".into()));
+        return Err(argument_error(0, "one argument is needed: servers".into()));
     };
-    match checked(servers)? {
-        Some(servers) => flows(servers).map_err(|problem| wrong(0, problem)),
+    match validated_servers(servers)? {
+        Some(servers) => flows(servers).map_err(|problem| argument_error(0, problem)),
         None => Ok(Value::Unknown),
     }
 }
 
 /// The servers by name, if their networks are known. Their other known attributes get the same checks as a cluster's servers.
-fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, FunctionError> {
+fn validated_servers(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, FunctionError> {
     if servers.is_unknown() {
         return Ok(None);
     }
@@ -203,7 +209,7 @@ fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, Function
     if entries.map(|(_, server)| server).any(Value::is_unknown) {
         return Ok(None);
     }
-    topology(servers)?;
+    parse_topology(servers)?;
     let Some(entries) = servers.as_map() else {
         return Ok(None);
     };
@@ -220,7 +226,7 @@ fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, Function
             let message = format!(
                 "the server {name:?} has no public_address, but {viewer} is in a different network and has to connect to it"
             );
-            return Err(wrong(0, message));
+            return Err(argument_error(0, message));
         }
     }
     Ok(Some(entries))

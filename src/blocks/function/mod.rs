@@ -37,7 +37,7 @@ impl Function for InitialCluster {
     }
 
     fn parameters(&self) -> Vec<Parameter> {
-        parameters()
+        servers_and_viewer_parameters()
     }
 
     fn return_type(&self) -> Type {
@@ -45,7 +45,7 @@ impl Function for InitialCluster {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        Ok(match view(arguments)? {
+        Ok(match viewer_peer_addresses(arguments)? {
             Some(view) => view.initial_cluster.into(),
             None => Value::Unknown,
         })
@@ -67,7 +67,7 @@ impl Function for PeerAddresses {
     }
 
     fn parameters(&self) -> Vec<Parameter> {
-        parameters()
+        servers_and_viewer_parameters()
     }
 
     fn return_type(&self) -> Type {
@@ -75,7 +75,7 @@ impl Function for PeerAddresses {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        let Some(view) = view(arguments)? else {
+        let Some(view) = viewer_peer_addresses(arguments)? else {
             return Ok(Value::Unknown);
         };
         let addresses = view.addresses.iter();
@@ -90,7 +90,7 @@ pub struct TopologyDiagram;
 
 attributes! {
     /// The result of `topology_diagram`.
-    struct Pictures as PICTURES {
+    struct DiagramFormats as PICTURES {
         mermaid: String,
         svg: String,
     }
@@ -125,7 +125,7 @@ impl Function for TopologyDiagram {
                 argument_index: None,
             });
         };
-        let Some(topology) = topology(servers)? else {
+        let Some(topology) = parse_topology(servers)? else {
             return Ok(Value::Unknown);
         };
         let diagram = Diagram::from_topology(&topology, "Who dials whom");
@@ -146,7 +146,7 @@ fn servers_parameter() -> Parameter {
     }
 }
 
-fn parameters() -> Vec<Parameter> {
+fn servers_and_viewer_parameters() -> Vec<Parameter> {
     vec![
         servers_parameter(),
         Parameter {
@@ -159,24 +159,25 @@ fn parameters() -> Vec<Parameter> {
 }
 
 /// The viewer's addresses for all servers; `None` while an address is unknown.
-fn view(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
+fn viewer_peer_addresses(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {
             message: "two arguments are needed: servers and viewer".into(),
             argument_index: None,
         });
     };
-    let viewer = ServerName::parse(viewer.as_str().unwrap_or_default()).map_err(|error| wrong(1, error.to_string()))?;
-    let Some(topology) = topology(servers)? else {
+    let viewer =
+        ServerName::parse(viewer.as_str().unwrap_or_default()).map_err(|error| argument_error(1, error.to_string()))?;
+    let Some(topology) = parse_topology(servers)? else {
         return Ok(None);
     };
     topology
         .peer_address_view(&viewer)
         .map(Some)
-        .map_err(|error| wrong(1, error.to_string()))
+        .map_err(|error| argument_error(1, error.to_string()))
 }
 
-fn wrong(argument: i64, message: String) -> FunctionError {
+fn argument_error(argument: i64, message: String) -> FunctionError {
     FunctionError {
         message,
         argument_index: Some(argument),
@@ -184,9 +185,9 @@ fn wrong(argument: i64, message: String) -> FunctionError {
 }
 
 /// The first argument, checked as a whole; `None` while an address is unknown.
-fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
+fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let Some(entries) = servers.as_map() else {
-        return Err(wrong(
+        return Err(argument_error(
             0,
             "a map of servers by name is needed, such as etcd_server.this with for_each".into(),
         ));
@@ -198,7 +199,7 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
         match entry.get(SERVER.name()) {
             Value::Null => entry.set(SERVER.name(), key.as_str()),
             Value::String(name) if name != key => {
-                return Err(wrong(
+                return Err(argument_error(
                     0,
                     format!("the server under the key {key:?} is named {name:?}: use the name as the key"),
                 ));
@@ -207,7 +208,7 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
         }
         for needed in [SERVER.network(), SERVER.private_address()] {
             if entry.get(needed).is_null() {
-                return Err(wrong(0, format!("the server {key:?} has no {needed}")));
+                return Err(argument_error(0, format!("the server {key:?} has no {needed}")));
             }
         }
         match model::to_topology(&entry, &Path::root().key(key), &mut diagnostics) {
@@ -218,15 +219,15 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     }
     if let Some(problem) = diagnostics.iter().next() {
         let at = problem.path.as_ref().map(ToString::to_string).unwrap_or_default();
-        return Err(wrong(0, format!("{at}: {}", problem.detail)));
+        return Err(argument_error(0, format!("{at}: {}", problem.detail)));
     }
     // Neither name nor domain is part of what is asked for.
-    let cluster = ClusterName::parse("etcd").map_err(|error| wrong(0, error.to_string()))?;
+    let cluster = ClusterName::parse("etcd").map_err(|error| argument_error(0, error.to_string()))?;
     let domain = Domain::default_for_cluster(&cluster);
     let checked = Topology::new(cluster, domain, Scheme::Https, parsed);
     checked.map(Some).map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        wrong(0, errors.join("; "))
+        argument_error(0, errors.join("; "))
     })
 }
 
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_viewer_has_its_own_string() {
+    fn each_viewer_has_its_own_initial_cluster() {
         let of = |viewer: &str| InitialCluster.call(&[servers(), viewer.into()]).unwrap();
         assert_eq!(
             of("a1").as_str(),
@@ -262,13 +263,13 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_a_map() {
+    fn peer_addresses_returns_a_map_by_server() {
         let map = PeerAddresses.call(&[servers(), "a1".into()]).unwrap();
         assert_eq!(map.get("b1").as_str(), Some("203.0.113.21"));
     }
 
     #[test]
-    fn a_diagram_is_drawn_in_both_forms() {
+    fn a_diagram_is_drawn_as_mermaid_and_svg() {
         let drawn = TopologyDiagram.call(&[servers()]).unwrap();
         assert!(drawn.get("mermaid").as_str().unwrap().contains("flowchart LR"));
         assert!(drawn.get("svg").as_str().unwrap().starts_with("<svg "));
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_put_on_their_argument() {
+    fn errors_point_at_their_argument() {
         let error = InitialCluster.call(&[servers(), "z9".into()]).unwrap_err();
         assert_eq!(error.argument_index, Some(1));
         assert!(error.message.contains("z9"), "{}", error.message);

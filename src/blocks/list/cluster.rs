@@ -31,19 +31,22 @@ attributes! {
     }
 }
 
-pub struct Clusters {
+pub struct ClusterList {
     connections: Arc<Connections>,
-    resource: Box<dyn Resource>,
+    cluster_resource: Box<dyn Resource>,
 }
 
-impl Clusters {
+impl ClusterList {
     /// The block, with the provider's connections to the servers. `resource` imports the clusters that it finds.
-    pub fn new(connections: Arc<Connections>, resource: Box<dyn Resource>) -> Self {
-        Self { connections, resource }
+    pub fn new(connections: Arc<Connections>, cluster_resource: Box<dyn Resource>) -> Self {
+        Self {
+            connections,
+            cluster_resource,
+        }
     }
 
     /// The names of the clusters that have something on this server.
-    async fn on(&self, value: &Value) -> Result<BTreeSet<String>, String> {
+    async fn clusters_on_server(&self, value: &Value) -> Result<BTreeSet<String>, String> {
         let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
         let host = self
             .connections
@@ -57,7 +60,7 @@ impl Clusters {
 }
 
 /// Plain JSON of a value, without null attributes.
-fn json(value: &Value) -> serde_json::Value {
+fn to_json_without_nulls(value: &Value) -> serde_json::Value {
     match value {
         Value::Null | Value::Unknown => serde_json::Value::Null,
         Value::Bool(truth) => (*truth).into(),
@@ -65,17 +68,17 @@ fn json(value: &Value) -> serde_json::Value {
         Value::Number(Number::Float(number)) => (*number).into(),
         Value::Number(Number::Decimal(digits)) => digits.clone().into(),
         Value::String(text) => text.clone().into(),
-        Value::List(items) => items.iter().map(json).collect::<Vec<_>>().into(),
+        Value::List(items) => items.iter().map(to_json_without_nulls).collect::<Vec<_>>().into(),
         Value::Map(entries) => {
             let given = entries.iter().filter(|(_, value)| !value.is_null());
-            let given = given.map(|(name, value)| (name.clone(), json(value)));
+            let given = given.map(|(name, value)| (name.clone(), to_json_without_nulls(value)));
             serde_json::Value::Object(given.collect())
         }
     }
 }
 
 #[async_trait]
-impl ListResource for Clusters {
+impl ListResource for ClusterList {
     fn name(&self) -> &'static str {
         "etcd_cluster"
     }
@@ -100,7 +103,7 @@ impl ListResource for Clusters {
         };
         let looked = servers
             .iter()
-            .map(|(name, value)| async move { (name, self.on(value).await) });
+            .map(|(name, value)| async move { (name, self.clusters_on_server(value).await) });
         let mut clusters: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
         for (name, found) in join_all(looked).await {
             match found {
@@ -110,14 +113,14 @@ impl ListResource for Clusters {
                         of_it.insert(name.clone(), servers[name].clone());
                     }
                 }
-                Err(why) => {
-                    diagnostics.push(Warning::ServerSkipped { name, why }.into());
+                Err(reason) => {
+                    diagnostics.push(Warning::ServerSkipped { server: name, reason }.into());
                 }
             }
         }
         for (cluster, servers) in clusters.into_iter().take(request.limit.unwrap_or(usize::MAX)) {
             let names = servers.keys().cloned().collect::<Vec<_>>().join(", ");
-            let servers = json(&Value::Map(servers)).to_string();
+            let servers = to_json_without_nulls(&Value::Map(servers)).to_string();
             let identity = object!(IDENTITY {
                 name: cluster.as_str(),
                 servers,
@@ -130,10 +133,10 @@ impl ListResource for Clusters {
             };
             if request.includes_resource_state {
                 let import = ImportRequest { id: None, identity };
-                let imported = self.resource.import(context, import).await;
+                let imported = self.cluster_resource.import(context, import).await;
                 // List it even if reading it back failed: a later run may succeed.
                 found.resource_state = Some(imported.state).filter(|state| !state.is_null());
-                let warnings = imported.diagnostics.into_iter().map(Warning::ClusterNotRead);
+                let warnings = imported.diagnostics.into_iter().map(Warning::ClusterImportFailed);
                 found.diagnostics = warnings.map(Diagnostic::from).collect();
             }
             findings.send(found);
@@ -153,6 +156,9 @@ mod tests {
             ("public_address", Value::Null),
             ("peer_port", 2380.into()),
         ]);
-        assert_eq!(json(&server).to_string(), r#"{"name":"a1","peer_port":2380}"#);
+        assert_eq!(
+            to_json_without_nulls(&server).to_string(),
+            r#"{"name":"a1","peer_port":2380}"#
+        );
     }
 }

@@ -15,11 +15,11 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse, Context, Resource};
 use crate::plugin::value::Value;
 
-const NAMES: [&str; 5] = ["a1", "b1", "c1", "d1", "e1"];
+const SERVER_NAMES: [&str; 5] = ["a1", "b1", "c1", "d1", "e1"];
 
 /// A server whose address is the one of an apply.
 fn server(name: &str, apply: usize) -> Value {
-    let place = NAMES.iter().position(|other| *other == name).unwrap_or_default();
+    let place = SERVER_NAMES.iter().position(|other| *other == name).unwrap_or_default();
     Value::object([
         ("name", name.into()),
         ("network", "A".into()),
@@ -31,7 +31,7 @@ fn server(name: &str, apply: usize) -> Value {
 }
 
 /// A cluster that was founded, with these servers.
-fn cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
+fn bootstrapped_cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
     let each = |of: &dyn Fn(&str) -> Value| Value::Map(servers.iter().map(|name| (name.clone(), of(name))).collect());
     Value::object([
         ("id", "main".into()),
@@ -49,7 +49,7 @@ fn cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
 }
 
 /// No server is reached: the provider has no configuration.
-fn fails(block: &dyn Resource, prior: &Value, planned: &Value, private: &[u8]) -> ApplyResponse {
+fn run_failing_update(block: &dyn Resource, prior: &Value, planned: &Value, private: &[u8]) -> ApplyResponse {
     let request = ApplyRequest {
         prior: prior.clone(),
         planned: planned.clone(),
@@ -65,8 +65,8 @@ fn fails(block: &dyn Resource, prior: &Value, planned: &Value, private: &[u8]) -
     response
 }
 
-fn some() -> impl Strategy<Value = BTreeSet<String>> {
-    proptest::sample::subsequence(NAMES.to_vec(), 1..=NAMES.len())
+fn any_server_names() -> impl Strategy<Value = BTreeSet<String>> {
+    proptest::sample::subsequence(SERVER_NAMES.to_vec(), 1..=SERVER_NAMES.len())
         .prop_map(|names| names.into_iter().map(str::to_owned).collect())
 }
 
@@ -74,14 +74,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     /// Unwritten views keep their prior value. A server stays if its member may have a vote.
     #[test]
-    fn a_cluster_of_which_nothing_was_changed_is_as_it_was(before in some(), after in some(), k3s in any::<bool>()) {
+    fn a_failed_update_keeps_the_state_of_a_cluster(before in any_server_names(), after in any_server_names(), k3s in any::<bool>()) {
         let connections = Arc::new(Connections::default());
         let (block, by_server): (Box<dyn Resource>, _) = match k3s {
             true => (Box::new(K3sClusterResource::new(connections)), "rules"),
             false => (Box::new(ClusterResource::new(connections)), "members"),
         };
-        let (prior, planned) = (cluster(&before, 1), cluster(&after, 2));
-        let state = fails(&*block, &prior, &planned, b"").state;
+        let (prior, planned) = (bootstrapped_cluster(&before, 1), bootstrapped_cluster(&after, 2));
+        let state = run_failing_update(&*block, &prior, &planned, b"").state;
         for name in &before {
             prop_assert_eq!(state.at_path(&[by_server, name]), prior.at_path(&[by_server, name]));
             prop_assert!(!state.at_path(&["servers", name]).is_null(), "{} is lost", name);
@@ -96,20 +96,20 @@ proptest! {
 }
 
 #[test]
-fn a_member_and_a_server_are_as_they_were() {
+fn a_failed_update_keeps_the_state_of_a_member_and_a_server() {
     let connections = Arc::new(Connections::default());
     let names = BTreeSet::from(["a1".to_owned(), "b1".to_owned()]);
     let member = |version: &str, apply| {
         Value::object([
             ("id", "main/a1".into()),
             ("server", "a1".into()),
-            ("cluster", cluster(&names, apply)),
+            ("cluster", bootstrapped_cluster(&names, apply)),
             ("version", version.into()),
             ("service", "running".into()),
         ])
     };
     let (prior, planned) = (member("3.6.15", 1), member("3.6.16", 2));
-    let response = fails(
+    let response = run_failing_update(
         &MemberResource::new(Arc::clone(&connections)),
         &prior,
         &planned,
@@ -120,7 +120,7 @@ fn a_member_and_a_server_are_as_they_were() {
         PrivateState::decode(&response.private).has_flag(PrivateFlag::ViewNotWritten),
         "the next plan would not show what is still to be done"
     );
-    let response = fails(
+    let response = run_failing_update(
         &ServerResource::new(connections),
         &server("a1", 1),
         &server("a1", 2),

@@ -1,6 +1,6 @@
 //! The errors and warnings of taking a snapshot.
 
-use super::take::{TakeError, Taken};
+use super::take::{TakeSnapshotError, TakenSnapshot};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::SharedWarning;
@@ -10,10 +10,10 @@ use crate::store::destination::SnapshotDestination;
 use crate::store::stores::Stores;
 
 /// The error for a block that has the place in `path` or `directory`.
-pub fn explain(error: &TakeError, cluster: &str, place: &SnapshotDestination) -> Diagnostic {
+pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &SnapshotDestination) -> Diagnostic {
     let at = match (error, place) {
-        (TakeError::File { .. }, SnapshotDestination::File(_)) => SNAPSHOT.path().to_path(),
-        (TakeError::File { .. }, SnapshotDestination::Directory(_)) => SNAPSHOT.directory().to_path(),
+        (TakeSnapshotError::WriteFailed { .. }, SnapshotDestination::File(_)) => SNAPSHOT.path().to_path(),
+        (TakeSnapshotError::WriteFailed { .. }, SnapshotDestination::Directory(_)) => SNAPSHOT.directory().to_path(),
         _ => SNAPSHOT.cluster().to_path(),
     };
     let detail = match place {
@@ -24,25 +24,25 @@ pub fn explain(error: &TakeError, cluster: &str, place: &SnapshotDestination) ->
         _ => format!("{error}. This step changed nothing: earlier snapshots are as they were."),
     };
     let code: Option<&'static str> = match error {
-        TakeError::Refused(refusal) => Some(refusal.into()),
-        TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
-        TakeError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
+        TakeSnapshotError::NoSuitableMember(refusal) => Some(refusal.into()),
+        TakeSnapshotError::Unreachable(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
+        TakeSnapshotError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
         _ => None,
     };
     Diagnostic::error(
         format!("No snapshot of the cluster {cluster} was taken"),
         // A path keeps its spelling.
-        if matches!(error, TakeError::File { .. }) {
+        if matches!(error, TakeSnapshotError::WriteFailed { .. }) {
             detail
         } else {
-            capital(&detail)
+            capitalize(&detail)
         },
     )
     .at(at)
     .with_default_code(code)
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| {
         first.to_uppercase().collect::<String>() + letters.as_str()
@@ -50,9 +50,12 @@ fn capital(text: &str) -> String {
 }
 
 /// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
-pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::PruneResult>) -> Diagnostics {
-    let old = taken.without_leader.then_some(SharedWarning::SnapshotMayBeOld {
-        member: &taken.member,
+pub fn stored_snapshot_warnings(
+    taken: &TakenSnapshot,
+    pruned: &std::io::Result<crate::store::PruneResult>,
+) -> Diagnostics {
+    let old = taken.member_had_no_leader.then_some(SharedWarning::SnapshotMayBeOld {
+        member: &taken.source_server,
         revision: taken.snapshot_info.revision,
     });
     let file = &taken.file;

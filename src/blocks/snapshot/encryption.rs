@@ -7,7 +7,7 @@ use crate::plugin::value::Value;
 use crate::store::stores::Stores;
 
 /// The warning for the bucket `place`. `prior` and `planned` are the objects that have its `age_recipients` and `plaintext`.
-pub fn warning(location: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub fn bucket_encryption_warning(location: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_plain = |block: &Value| block.as_map().is_some() && block.get(SNAPSHOT.age_recipients()).is_null();
     let plaintext = planned.get(SNAPSHOT.plaintext());
     match is_plain(planned) {
@@ -18,16 +18,16 @@ pub fn warning(location: &str, prior: &Value, planned: &Value) -> Option<Diagnos
 }
 
 /// The warning for the resource or the action `etcd_snapshot`.
-pub fn snapshot_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    fn bucket(block: &Value) -> Option<&str> {
+pub fn snapshot_encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    fn bucket_location(block: &Value) -> Option<&str> {
         let place = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));
         place.filter(|place| !Stores::default().for_path(place).is_local())
     }
-    let place = bucket(planned)?;
-    let prior = if bucket(prior) == Some(place) {
+    let place = bucket_location(planned)?;
+    let prior = if bucket_location(prior) == Some(place) {
         prior
     } else {
         &Value::Null
     };
-    Some(warning(place, prior, planned)?.at(SNAPSHOT.age_recipients()))
+    Some(bucket_encryption_warning(place, prior, planned)?.at(SNAPSHOT.age_recipients()))
 }

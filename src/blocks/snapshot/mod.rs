@@ -3,5 +3,5 @@
 pub mod diagnostics;
 pub mod encryption;
 pub mod model;
-pub mod planned;
+pub mod planned_restore;
 pub mod take;

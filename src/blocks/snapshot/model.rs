@@ -25,7 +25,7 @@ impl SnapshotModel {
         }
     }
 
-    pub fn place(&self) -> Option<SnapshotDestination> {
+    pub fn destination(&self) -> Option<SnapshotDestination> {
         match (&self.path, &self.directory) {
             (Some(path), None) => Some(SnapshotDestination::File(path.into())),
             (None, Some(directory)) => Some(SnapshotDestination::Directory(directory.into())),
@@ -44,7 +44,7 @@ pub fn schema() -> Schema {
 }
 
 /// The attributes that are computed again for each snapshot.
-pub const TAKEN: [Field; 8] = [
+pub const PER_SNAPSHOT_ATTRIBUTES: [Field; 8] = [
     SNAPSHOT.id().untyped(),
     SNAPSHOT.file().untyped(),
     SNAPSHOT.revision().untyped(),
@@ -55,7 +55,7 @@ pub const TAKEN: [Field; 8] = [
     SNAPSHOT.taken_at().untyped(),
 ];
 
-pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
+pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
     let (path, directory, keep) = (
         config.get(SNAPSHOT.path()),
         config.get(SNAPSHOT.directory()),
@@ -112,7 +112,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let named = without_mocked_ports(config.get(SNAPSHOT.cluster()));
     let topology = cluster::topology(&named, &SNAPSHOT.cluster().to_path(), &mut diagnostics);
-    validate_place(config, &mut diagnostics);
+    validate_destination(config, &mut diagnostics);
 
     if let (Some(topology), Some(member)) = (topology, config.known(SNAPSHOT.member()))
         && topology.find_server(member).is_err()
@@ -128,7 +128,7 @@ pub fn validate(config: &Value) -> Diagnostics {
 }
 
 /// Whether a plan needs another snapshot than the one that the state has.
-pub fn needs_another(prior: &Value, planned: &Value, config: &Value) -> bool {
+pub fn needs_new_snapshot(prior: &Value, planned: &Value, config: &Value) -> bool {
     let differs = |field: Field| prior.get(field) != planned.get(field);
     let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().untyped());
     let decisive = [
@@ -164,12 +164,12 @@ mod tests {
             ])
         };
         let config = Value::object([("member", Value::Null)]);
-        assert!(!needs_another(&block("1", "one"), &block("1", "two"), &config));
-        assert!(needs_another(&block("1", "one"), &block("2", "one"), &config));
+        assert!(!needs_new_snapshot(&block("1", "one"), &block("1", "two"), &config));
+        assert!(needs_new_snapshot(&block("1", "one"), &block("2", "one"), &config));
         let mut other = block("1", "one");
         other.set("member", "b1");
-        assert!(!needs_another(&block("1", "one"), &other, &config));
-        assert!(needs_another(
+        assert!(!needs_new_snapshot(&block("1", "one"), &other, &config));
+        assert!(needs_new_snapshot(
             &block("1", "one"),
             &other,
             &Value::object([("member", "b1".into())])
@@ -177,12 +177,12 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_to_one_place() {
+    fn a_snapshot_needs_exactly_one_destination() {
         let wrong = |pairs: &[(&str, Value)]| {
             let mut config = Value::Map(BTreeMap::new());
             pairs.iter().for_each(|(name, value)| config.set(name, value.clone()));
             let mut diagnostics = crate::plugin::schema::run_validators(&SNAPSHOT.attributes(), &config);
-            validate_place(&config, &mut diagnostics);
+            validate_destination(&config, &mut diagnostics);
             diagnostics.has_errors()
         };
         assert!(wrong(&[]));

@@ -27,41 +27,41 @@ use crate::store::join;
 /// How long a server or a member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member may take for one piece. The first one comes when it has opened its database.
-const PIECE: Duration = Duration::from_secs(60);
-const BUFFER: usize = 1024 * 1024;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
-pub struct Taking<'a> {
+pub struct SnapshotJob<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// The server whose member is wanted; any if there is none.
-    pub member: Option<&'a str>,
-    pub place: &'a SnapshotDestination,
+    pub requested_member: Option<&'a str>,
+    pub destination: &'a SnapshotDestination,
     /// The public keys that it is encrypted for.
-    pub recipients: Option<Vec<String>>,
+    pub age_recipients: Option<Vec<String>>,
     /// Cancelled when Terraform asks to stop.
-    pub stop: &'a CancellationToken,
+    pub stop_token: &'a CancellationToken,
     /// Hears how far it has come.
-    pub progress: &'a (dyn Fn(Progress<'_>) + Send + Sync),
+    pub on_progress: &'a (dyn Fn(Progress<'_>) + Send + Sync),
 }
 
 /// How far it has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress<'a> {
     /// A member was chosen.
-    From(&'a str),
+    MemberChosen(&'a str),
     /// So many bytes of so many are there.
-    Written(u64, u64),
+    BytesWritten(u64, u64),
 }
 
 #[derive(Debug)]
-pub struct Taken {
+pub struct TakenSnapshot {
     pub file: String,
     /// Tells it from other snapshots of the same path.
-    pub written: Option<TerraformObjectId>,
+    pub write_id: Option<TerraformObjectId>,
     pub snapshot_info: SnapshotInfo,
     /// The server whose member sent it.
-    pub member: String,
+    pub source_server: String,
     /// The version of etcd that it ran.
     pub etcd_version: String,
     /// etcd's ID of the cluster.
@@ -69,67 +69,67 @@ pub struct Taken {
     /// When it was asked for.
     pub taken_at: OffsetDateTime,
     /// Whether the member knew no leader. If so, its data may be stale.
-    pub without_leader: bool,
+    pub member_had_no_leader: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum TakeError {
+pub enum TakeSnapshotError {
     /// No member could be asked.
     #[error("no member of the cluster could be queried: {0}")]
-    Unreached(String),
+    Unreachable(String),
     /// No member is fit for it.
     #[error("{0}")]
-    Refused(SnapshotRefusal),
+    NoSuitableMember(SnapshotRefusal),
     /// The member did not send all of it.
     #[error("the member on {member} did not send the whole snapshot: {source}")]
-    Api { member: String, source: ApiError },
+    StreamFailed { member: String, source: ApiError },
     #[error("{path} can't be written: {source}")]
-    File { path: String, source: std::io::Error },
+    WriteFailed { path: String, source: std::io::Error },
     /// It would not fit on the disk.
     #[error(
-        "the snapshot from the member on {member} has {announced} bytes, but the disk for {path} has only {free} bytes free. Nothing was written"
+        "the snapshot from the member on {member} has {announced_bytes} bytes, but the disk for {path} has only {free_bytes} bytes free. Nothing was written"
     )]
     NotEnoughFreeSpace {
         member: String,
         /// How many bytes it announces.
-        announced: u64,
+        announced_bytes: u64,
         /// How many bytes are free.
-        free: u64,
+        free_bytes: u64,
         path: String,
     },
     /// More came than was announced.
-    #[error("the member on {member} announced {announced} bytes and sent more. The incomplete file was deleted")]
-    Endless {
+    #[error("the member on {member} announced {announced_bytes} bytes and sent more. The incomplete file was deleted")]
+    LargerThanAnnounced {
         member: String,
         /// How many bytes it announced.
-        announced: u64,
+        announced_bytes: u64,
     },
     /// The received data is not a snapshot.
     #[error("the member on {member} sent an invalid snapshot: {source}")]
-    Useless { member: String, source: SnapshotError },
+    InvalidSnapshot { member: String, source: SnapshotError },
     #[error("stopped on request")]
     Stopped,
 }
 
-impl Taking<'_> {
+impl SnapshotJob<'_> {
     /// Takes it. Nothing is in its place before it was found to be whole.
     ///
     /// # Errors
-    /// [`TakeError`].
-    pub async fn take(&self) -> Result<Taken, TakeError> {
+    /// [`TakeSnapshotError`].
+    pub async fn run(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         tokio::select! {
             taken = self.take_from_best_member() => taken,
-            () = self.stop.cancelled() => Err(TakeError::Stopped),
+            () = self.stop_token.cancelled() => Err(TakeSnapshotError::Stopped),
         }
     }
 
-    async fn take_from_best_member(&self) -> Result<Taken, TakeError> {
+    async fn take_from_best_member(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         let etcd_client =
             client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
-        let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
+        let etcd_client = etcd_client.map_err(TakeSnapshotError::Unreachable)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let found = match self.member {
+        let found = match self.requested_member {
             Some(_) => None,
             None => {
                 data_comparison::compare_responding_voters(
@@ -155,24 +155,26 @@ impl Taking<'_> {
         };
         let candidates: Vec<SnapshotCandidate> = answers
             .iter()
-            .map(|(name, _, status)| candidate(name, status, is_suspect(status)))
+            .map(|(name, _, status)| snapshot_candidate(name, status, is_suspect(status)))
             .collect();
-        let chosen = choose_snapshot_member(&candidates, self.member).map_err(TakeError::Refused)?;
+        let chosen =
+            choose_snapshot_member(&candidates, self.requested_member).map_err(TakeSnapshotError::NoSuitableMember)?;
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
-        let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::NoMemberResponds))?;
-        (self.progress)(Progress::From(member));
+        let (member, api, status) =
+            found.ok_or(TakeSnapshotError::NoSuitableMember(SnapshotRefusal::NoMemberResponds))?;
+        (self.on_progress)(Progress::MemberChosen(member));
         let taken_at = clock::now();
-        let unwritable = |path: &str, source| TakeError::File {
+        let unwritable = |path: &str, source| TakeSnapshotError::WriteFailed {
             path: path.to_owned(),
             source,
         };
-        let goal = self.place.path();
+        let goal = self.destination.path();
         let store = self.connections.snapshot_stores().for_path(goal);
         let mut draft = store
-            .create_draft(self.place, &self.cluster.name)
+            .create_draft(self.destination, &self.cluster.name)
             .map_err(|source| unwritable(goal, source))?;
-        let (size, sha256) = self.write(&draft, member, api).await?;
-        let useless = |source| TakeError::Useless {
+        let (size, sha256) = self.download_to_draft(&draft, member, api).await?;
+        let useless = |source| TakeSnapshotError::InvalidSnapshot {
             member: member.clone(),
             source,
         };
@@ -181,24 +183,24 @@ impl Taking<'_> {
             taken_at,
             revision: inside.revision,
             cluster: self.cluster.name.clone(),
-            is_encrypted: self.recipients.is_some(),
+            is_encrypted: self.age_recipients.is_some(),
         };
-        let file = match self.place {
+        let file = match self.destination {
             SnapshotDestination::File(file) => file.clone(),
             SnapshotDestination::Directory(folder) => join(folder, &name.to_string()),
         };
-        if let Some(recipients) = self.recipients.clone() {
+        if let Some(recipients) = self.age_recipients.clone() {
             let encrypted =
                 DraftFile::converted_from(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
             draft = encrypted.map_err(|source| unwritable(&file, source))?;
         }
-        let written = store
+        let write_id = store
             .put(draft, &file)
             .await
             .map_err(|source| unwritable(&file, source))?;
-        Ok(Taken {
+        Ok(TakenSnapshot {
             file,
-            written,
+            write_id,
             snapshot_info: SnapshotInfo {
                 size,
                 sha256,
@@ -206,30 +208,35 @@ impl Taking<'_> {
                 storage_version: inside.storage_version,
                 cluster_version: inside.cluster_version,
             },
-            member: member.clone(),
+            source_server: member.clone(),
             etcd_version: status.version.clone(),
             cluster_id: status.cluster_id,
             taken_at,
-            without_leader: !status.has_leader(),
+            member_had_no_leader: !status.has_leader(),
         })
     }
 
     /// Size and checksum of what was written.
-    async fn write(&self, draft: &DraftFile, member: &str, api: &MemberApi) -> Result<(u64, String), TakeError> {
+    async fn download_to_draft(
+        &self,
+        draft: &DraftFile,
+        member: &str,
+        api: &MemberApi,
+    ) -> Result<(u64, String), TakeSnapshotError> {
         let path = draft.path();
-        let api_error = |source| TakeError::Api {
+        let api_error = |source| TakeSnapshotError::StreamFailed {
             member: member.to_owned(),
             source,
         };
-        let unwritable = |source| TakeError::File {
+        let unwritable = |source| TakeSnapshotError::WriteFailed {
             path: path.display().to_string(),
             source,
         };
         let file = tokio::fs::File::from_std(draft.writer().map_err(unwritable)?);
-        let mut file = BufWriter::with_capacity(BUFFER, file);
+        let mut file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
         let mut checking = SnapshotHasher::default();
-        let mut stream = api.snapshot(PIECE).await.map_err(api_error)?;
-        let free = free_space(path).map_err(unwritable)?;
+        let mut stream = api.snapshot(CHUNK_TIMEOUT).await.map_err(api_error)?;
+        let free_bytes = free_space(path).map_err(unwritable)?;
         let mut announced = None;
         let mut written: u64 = 0;
         while let Some((piece, left)) = stream.next_chunk().await.map_err(api_error)? {
@@ -237,58 +244,60 @@ impl Taking<'_> {
             // The first piece says how much is to come. The disk and the patience of its user depend on that.
             let total = *announced.get_or_insert(written.saturating_add(left));
             let member = member.to_owned();
-            match fits(written, total, free) {
-                Fits::Well => {}
-                Fits::NotEnoughFreeSpace => {
-                    return Err(TakeError::NotEnoughFreeSpace {
+            match check_size(written, total, free_bytes) {
+                SizeCheck::Fits => {}
+                SizeCheck::NotEnoughFreeSpace => {
+                    return Err(TakeSnapshotError::NotEnoughFreeSpace {
                         member,
-                        announced: total,
-                        free,
+                        announced_bytes: total,
+                        free_bytes,
                         path: path.display().to_string(),
                     });
                 }
-                Fits::Endless => {
-                    return Err(TakeError::Endless {
+                SizeCheck::LargerThanAnnounced => {
+                    return Err(TakeSnapshotError::LargerThanAnnounced {
                         member,
-                        announced: total,
+                        announced_bytes: total,
                     });
                 }
             }
             checking.update(&piece);
             file.write_all(&piece).await.map_err(unwritable)?;
-            (self.progress)(Progress::Written(written, total.max(written)));
+            (self.on_progress)(Progress::BytesWritten(written, total.max(written)));
         }
         file.flush().await.map_err(unwritable)?;
-        checking.finish("it").map_err(|source| TakeError::Useless {
-            member: member.to_owned(),
-            source,
-        })
+        checking
+            .finish("it")
+            .map_err(|source| TakeSnapshotError::InvalidSnapshot {
+                member: member.to_owned(),
+                source,
+            })
     }
 }
 
 /// The length of the checksum, which follows the announced size.
-const BEHIND: u64 = 32;
+const CHECKSUM_TRAILER_BYTES: u64 = 32;
 
 #[derive(Debug, PartialEq, Eq)]
-enum Fits {
-    Well,
+enum SizeCheck {
+    Fits,
     NotEnoughFreeSpace,
-    Endless,
+    LargerThanAnnounced,
 }
 
 /// Whether so many bytes of so many announced ones may be written where so many are free.
-fn fits(written: u64, announced: u64, free: u64) -> Fits {
-    let most = announced.saturating_add(BEHIND);
+fn check_size(written: u64, announced: u64, free: u64) -> SizeCheck {
+    let most = announced.saturating_add(CHECKSUM_TRAILER_BYTES);
     if most > free {
-        Fits::NotEnoughFreeSpace
+        SizeCheck::NotEnoughFreeSpace
     } else if written > most {
-        Fits::Endless
+        SizeCheck::LargerThanAnnounced
     } else {
-        Fits::Well
+        SizeCheck::Fits
     }
 }
 
-fn candidate(name: &str, status: &Status, is_suspect: bool) -> SnapshotCandidate {
+fn snapshot_candidate(name: &str, status: &Status, is_suspect: bool) -> SnapshotCandidate {
     SnapshotCandidate {
         name: name.to_owned(),
         has_leader: status.has_leader(),
@@ -304,16 +313,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_written_than_was_announced_and_than_fits() {
-        assert_eq!(fits(32_768, 20_512, u64::MAX), Fits::Endless);
+    fn writes_are_limited_by_announced_size_and_free_space() {
+        assert_eq!(check_size(32_768, 20_512, u64::MAX), SizeCheck::LargerThanAnnounced);
         assert_eq!(
-            fits(20_512, 20_480, 1 << 30),
-            Fits::Well,
+            check_size(20_512, 20_480, 1 << 30),
+            SizeCheck::Fits,
             "the checksum comes behind it"
         );
-        assert_eq!(fits(20_513, 20_480, 1 << 30), Fits::Endless);
-        assert_eq!(fits(32_768, 2 << 30, 1 << 30), Fits::NotEnoughFreeSpace);
-        assert_eq!(fits(32_768, u64::MAX, 1 << 30), Fits::NotEnoughFreeSpace);
+        assert_eq!(check_size(20_513, 20_480, 1 << 30), SizeCheck::LargerThanAnnounced);
+        assert_eq!(check_size(32_768, 2 << 30, 1 << 30), SizeCheck::NotEnoughFreeSpace);
+        assert_eq!(check_size(32_768, u64::MAX, 1 << 30), SizeCheck::NotEnoughFreeSpace);
         assert!(free_space("/".as_ref()).is_ok_and(|free| free > 0));
     }
 }

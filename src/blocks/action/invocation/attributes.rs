@@ -11,7 +11,7 @@ use crate::plugin::value::Value;
 
 attributes! {
     /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
-    pub(in crate::blocks::action) struct Common as COMMON {
+    pub(in crate::blocks::action) struct CommonArguments as COMMON {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested([inputs_for_client_blocks(), leader_choice_inputs()].concat())],
         // Only some actions have it, and each describes it.
@@ -22,7 +22,7 @@ attributes! {
 }
 
 /// The attributes of an action, with its own ones.
-pub(in crate::blocks::action) fn attributes_with(own: Vec<Attribute>) -> Vec<Attribute> {
+pub(in crate::blocks::action) fn with_common_attributes(own: Vec<Attribute>) -> Vec<Attribute> {
     [
         vec![COMMON.cluster().attribute()],
         own,

@@ -25,10 +25,10 @@ use crate::plugin::diagnostics::Diagnostic;
 use super::Invocation;
 
 /// How long the new leader may take to show.
-const SHOWS: Duration = Duration::from_secs(30);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The members of the cluster, as the backend of [`crate::core::reconcile::maintenance`]. Each action adds its own operations.
-pub(in crate::blocks::action) struct Members<'a> {
+pub(in crate::blocks::action) struct MaintenanceBackend<'a> {
     pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,
     pub session: Arc<Session>,
@@ -37,7 +37,7 @@ pub(in crate::blocks::action) struct Members<'a> {
 }
 
 #[async_trait]
-impl EtcdAdmin for Members<'_> {
+impl EtcdAdmin for MaintenanceBackend<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
@@ -54,7 +54,7 @@ impl EtcdAdmin for Members<'_> {
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, Diagnostic> {
         take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
             .await
-            .map_err(|error| self.invocation.busy(&error))
+            .map_err(|error| self.invocation.cluster_busy_error(&error))
     }
 
     async fn move_leader(&self, survey: &Survey) {
@@ -62,7 +62,7 @@ impl EtcdAdmin for Members<'_> {
     }
 }
 
-impl Members<'_> {
+impl MaintenanceBackend<'_> {
     /// Hands the leadership to this member, and waits until it has it.
     pub(in crate::blocks::action) async fn transfer_leadership(
         &self,
@@ -72,7 +72,7 @@ impl Members<'_> {
         let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
         let (from, name) = (server_name_or_id(seen, seen.leader_id), server_name_or_id(seen, id));
         let failed = |why: String| {
-            invocation.trouble(
+            invocation.cluster_error(
                 "did not get a new leader",
                 format!("{from} did not transfer the leadership to {name}: {why}."),
             )
@@ -88,7 +88,7 @@ impl Members<'_> {
             .member_api(&name, QUERY_TIMEOUT)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let until = invocation.deadline.min(Instant::now() + SHOWS);
+        let until = invocation.deadline.min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
         loop {
             let status = successor.status(QUERY_TIMEOUT).await;
             if status.as_ref().is_ok_and(|status| status.leader_id == id) {
@@ -106,13 +106,13 @@ impl Members<'_> {
                 .connections
                 .sleep_unless_stopped(Duration::from_millis(100))
                 .await;
-            waited.map_err(|_| invocation.stopped())?;
+            waited.map_err(|_| invocation.interrupted_error())?;
         }
     }
 }
 
 /// The member list as decisions need it.
-pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<SurveyedMember> {
+pub(in crate::blocks::action) fn surveyed_members(survey: &Survey) -> Vec<SurveyedMember> {
     let says = |status: &Status| {
         Some(VersionAndProgress {
             version: Version::parse(&status.version).ok()?.major_minor_patch(),

@@ -16,20 +16,20 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::Host;
 use crate::plugin::diagnostics::Diagnostic;
 
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// One look at a machine that may be down. A connection from before the reboot takes some of it to fail.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Reboots<'a> {
+pub(super) struct Rebooter<'a> {
     pub invocation: &'a Invocation<'a>,
-    pub allows_shared: bool,
+    pub allows_shared_machines: bool,
 }
 
-impl Reboots<'_> {
+impl Rebooter<'_> {
     /// Looks at all machines, so that a refusal comes before the first reboot.
-    pub(super) async fn check(&self, servers: &BTreeSet<String>) -> Result<(), Diagnostic> {
-        let all: BTreeSet<String> = self.invocation.model.servers.keys().cloned().collect();
-        try_join_all(servers.iter().map(|name| self.allowed(name, &all)))
+    pub(super) async fn check_all_may_reboot(&self, servers: &BTreeSet<String>) -> Result<(), Diagnostic> {
+        let all: BTreeSet<String> = self.invocation.cluster.servers.keys().cloned().collect();
+        try_join_all(servers.iter().map(|name| self.check_may_reboot(name, &all)))
             .await
             .map(drop)
     }
@@ -37,23 +37,23 @@ impl Reboots<'_> {
     /// Reboots the machine, and waits for another boot ID.
     pub(super) async fn reboot(&self, name: &str, answering: &BTreeSet<String>) -> Result<(), Diagnostic> {
         let invocation = self.invocation;
-        let (host, before) = self.allowed(name, answering).await?;
-        let asked = reboot(&host, &invocation.model).await;
+        let (host, before) = self.check_may_reboot(name, answering).await?;
+        let asked = reboot(&host, &invocation.cluster).await;
         asked.map_err(|error| {
-            self.failed(
+            self.reboot_failed_error(
                 name,
                 &format!("the reboot was requested, but may not have begun: {error}"),
             )
         })?;
         let mut last = "it has not begun to reboot".to_owned();
-        while !invocation.remaining().is_zero() {
+        while !invocation.remaining_time().is_zero() {
             invocation
                 .connections
-                .sleep_unless_stopped(AGAIN)
+                .sleep_unless_stopped(POLL_INTERVAL)
                 .await
-                .map_err(|_| invocation.stopped())?;
+                .map_err(|_| invocation.interrupted_error())?;
             match timeout(
-                PROBE_TIMEOUT.min(invocation.remaining()),
+                PROBE_TIMEOUT.min(invocation.remaining_time()),
                 self.observe_machine(name, true),
             )
             .await
@@ -64,16 +64,20 @@ impl Reboots<'_> {
                 Err(_) => "it does not respond".clone_into(&mut last),
             }
         }
-        Err(invocation.timed_out(&format!(
+        Err(invocation.timeout_error(&format!(
             "Server {name} was told to reboot, but did not come back in time: {last}. No further server was rebooted"
         )))
     }
 
-    async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, MachineRebootInfo), Diagnostic> {
+    async fn check_may_reboot(
+        &self,
+        name: &str,
+        answering: &BTreeSet<String>,
+    ) -> Result<(Host, MachineRebootInfo), Diagnostic> {
         let refused = |refusal: RebootRefusal| {
             let detail = format!("Server {name} was not rebooted: {refusal}.");
             self.invocation
-                .trouble("was not rebooted completely", detail)
+                .cluster_error("was not rebooted completely", detail)
                 .with_default_code(Some((&refusal).into()))
         };
         let others = self.invocation.topology.servers().values();
@@ -83,33 +87,34 @@ impl Reboots<'_> {
             .collect();
         check_is_not_only_relay(&others).map_err(refused)?;
         let looked = self.observe_machine(name, false).await;
-        let (host, mut machine) = looked.map_err(|why| self.failed(name, &format!("it was not rebooted: {why}")))?;
+        let (host, mut machine) =
+            looked.map_err(|why| self.reboot_failed_error(name, &format!("it was not rebooted: {why}")))?;
         let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
         if own_boot.is_ok_and(|own| own.trim() == machine.boot_id) {
             machine.other_workloads.insert("this Terraform".to_owned());
         }
-        check_machine_may_reboot(&machine, self.allows_shared).map_err(refused)?;
+        check_machine_may_reboot(&machine, self.allows_shared_machines).map_err(refused)?;
         Ok((host, machine))
     }
 
     async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, MachineRebootInfo), String> {
         let invocation = self.invocation;
-        let server = invocation.model.server(name).map_err(|error| error.to_string())?;
+        let server = invocation.cluster.server(name).map_err(|error| error.to_string())?;
         let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, patient).await;
         let host = host.map_err(|error| error.to_string())?;
-        let machine = observe_before_reboot(&host, &invocation.model)
+        let machine = observe_before_reboot(&host, &invocation.cluster)
             .await
             .map_err(|error| error.to_string())?;
         Ok((host, machine))
     }
 
-    fn failed(&self, name: &str, why: &str) -> Diagnostic {
+    fn reboot_failed_error(&self, name: &str, why: &str) -> Diagnostic {
         let detail = format!(
             "Server {name}: {why}. No further machine is rebooted. Check the console of {name}. When `terraform plan` reaches the server again, \
              invoke this action with the remaining `servers`."
         );
         self.invocation
-            .trouble("was not rebooted completely", detail)
+            .cluster_error("was not rebooted completely", detail)
             .with_default_code(Some(RefusalCode::ActionRebootFailed.into()))
     }
 }

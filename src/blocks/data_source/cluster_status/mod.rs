@@ -1,9 +1,9 @@
 //! `etcd_cluster_status`: how a cluster is, member by member and pair by pair. It looks, and changes nothing.
 
 mod report;
+mod rounding;
 mod schema;
 mod snapshots;
-mod steady;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +26,7 @@ use crate::plugin::value::{Value, from_value};
 use schema::STATUS;
 
 /// How long one server may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct ClusterStatus {
     connections: Arc<Connections>,
@@ -61,19 +61,19 @@ impl DataSource for ClusterStatus {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_of_cluster_argument(&config, STATUS.cluster(), &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
-        let within = timeouts::parse_or_default(&config, STATUS.timeout(), TIMEOUT);
+        let within = timeouts::parse_or_default(&config, STATUS.timeout(), DEFAULT_TIMEOUT);
         let (topology, cluster, within) = match (topology, cluster, within) {
             (Some(topology), Ok(cluster), Ok(within)) => (topology, cluster, within),
             (_, Err(error), _) => {
                 diagnostics
                     .push(Diagnostic::error("The cluster can't be read", error.to_string()).at(STATUS.cluster()));
-                return failed(config, diagnostics);
+                return error_response(config, diagnostics);
             }
             (_, _, Err(error)) => {
                 diagnostics.push(error);
-                return failed(config, diagnostics);
+                return error_response(config, diagnostics);
             }
-            (None, ..) => return failed(config, diagnostics),
+            (None, ..) => return error_response(config, diagnostics),
         };
         let looked = topology.servers().keys().map(|name| {
             let (cluster, topology) = (&cluster, &topology);
@@ -89,13 +89,13 @@ impl DataSource for ClusterStatus {
         let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());
-        let mut state = report::report(config, &topology, &looks, &measured);
+        let mut state = report::build_state(config, &topology, &looks, &measured);
         state.set(STATUS.peer_flows(), flows);
         DataSourceResponse { state, diagnostics }
     }
 }
 
-fn failed(config: Value, diagnostics: Diagnostics) -> DataSourceResponse {
+fn error_response(config: Value, diagnostics: Diagnostics) -> DataSourceResponse {
     DataSourceResponse {
         state: config,
         diagnostics,

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
-use super::{snapshots, steady};
+use super::{rounding, snapshots};
 use crate::ambient::clock;
 use crate::backend::etcd::status::{RejectedConnections, StatusObservation, majority_observation};
 use crate::config::distribution::Distribution;
@@ -29,7 +29,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// The names of a certificate's file, its attribute, and what it is for in a sentence.
-const FILES: [(&str, Field<String>, &str); 3] = [
+const CERTIFICATE_FILES: [(&str, Field<String>, &str); 3] = [
     ("peer", CERTIFICATES.peer(), "incoming peer connections"),
     ("peer-client", CERTIFICATES.peer_client(), "outgoing peer connections"),
     ("server", CERTIFICATES.client(), "clients"),
@@ -39,47 +39,47 @@ const FILES: [(&str, Field<String>, &str); 3] = [
 struct ObservedCluster<'a> {
     topology: &'a Topology,
     /// The round trips that the preflights measured, in ms, by who dials whom.
-    measured: &'a BTreeMap<(String, String), f64>,
+    preflight_round_trips_ms: &'a BTreeMap<(String, String), f64>,
     /// Whether to show what changes as the cluster is used.
-    counters: bool,
+    shows_counters: bool,
     observations: &'a BTreeMap<ServerName, StatusObservation>,
     /// The names of the servers by the IDs of their members.
-    names: BTreeMap<u64, String>,
+    server_names_by_id: BTreeMap<u64, String>,
     /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
-    members: Option<&'a [Member]>,
+    member_list: Option<&'a [Member]>,
     /// The status of a voter that names the leader of most voters.
-    agreed: Option<&'a Status>,
+    majority_status: Option<&'a Status>,
     now: OffsetDateTime,
 }
 
 /// The data source's state: the configuration with everything computed. `measured` has the round trips of the preflights, in ms, by who dials whom.
-pub(super) fn report(
+pub(super) fn build_state(
     mut state: Value,
     topology: &Topology,
     looks: &BTreeMap<ServerName, StatusObservation>,
     measured: &BTreeMap<(String, String), f64>,
 ) -> Value {
     let mut seen = ObservedCluster::new(topology, looks, measured, clock::now());
-    seen.counters = state.known(STATUS.counters()) == Some(true);
-    let pairs = seen.pairs();
+    seen.shows_counters = state.known(STATUS.counters()) == Some(true);
+    let pairs = seen.observed_pairs();
     let judged: BTreeMap<String, health::ObservedMemberHealth> = looks
         .iter()
-        .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
+        .map(|(name, look)| (name.to_string(), seen.member_health(name, look)))
         .collect();
-    let mut health = evaluate_health(&judged, &pairs, &seen.elsewhere());
+    let mut health = evaluate_health(&judged, &pairs, &seen.members_without_server());
     let differs = looks.values().find_map(|look| look.data_divergence.clone());
     health.problems.extend(differs.map(health::HealthProblem::DataDiffers));
     let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader_id));
     let leader = seen
-        .agreed
+        .majority_status
         .map(|status| status.leader_id)
         .into_iter()
         .chain(followed)
-        .find_map(|id| seen.names.get(&id));
+        .find_map(|id| seen.server_names_by_id.get(&id));
     let leader = leader.filter(|_| health.has_quorum() == Some(true));
     let statuses = looks.values().filter_map(|look| look.status.as_ref());
     let cluster_id = seen
-        .agreed
+        .majority_status
         .into_iter()
         .chain(statuses)
         .next()
@@ -98,25 +98,28 @@ pub(super) fn report(
     state.set(STATUS.problem_codes(), codes);
     state.set(STATUS.leader(), leader.cloned());
     state.set(STATUS.cluster_id(), cluster_id.map(|id| format!("{id:x}")));
-    state.set(STATUS.voters(), to_i64(health.voters));
-    state.set(STATUS.quorum(), to_i64(health.quorum));
-    state.set(STATUS.healthy_voters(), known(to_i64(health.healthy_voters).into()));
+    state.set(STATUS.voters(), saturating_i64(health.voters));
+    state.set(STATUS.quorum(), saturating_i64(health.quorum));
+    state.set(
+        STATUS.healthy_voters(),
+        known(saturating_i64(health.healthy_voters).into()),
+    );
     state.set(
         STATUS.failures_tolerated(),
-        known(to_i64(health.failures_tolerated).into()),
+        known(saturating_i64(health.failures_tolerated).into()),
     );
     let networks = health.expendable_networks.iter().map(|network| network.as_str().into());
     state.set(STATUS.expendable_networks(), known(Value::List(networks.collect())));
     state.set(
         STATUS.clock_difference_ms(),
-        known(steady::clock(health.clock_difference_ms).into()),
+        known(rounding::round_clock_offset(health.clock_difference_ms).into()),
     );
     let members = looks.iter().map(|(name, look)| {
         // Strangers knock at every port. They matter if a peer may be among them.
         let lonely = pairs
             .iter()
             .any(|pair| pair.to == name.as_str() && pair.is_connected != Some(true));
-        let member = seen.member(look, &judged[name.as_str()], lonely);
+        let member = seen.member_status(look, &judged[name.as_str()], lonely);
         (name.to_string(), member)
     });
     state.set(STATUS.members(), Value::Map(members.collect()));
@@ -133,42 +136,42 @@ impl<'a> ObservedCluster<'a> {
     fn new(
         topology: &'a Topology,
         observations: &'a BTreeMap<ServerName, StatusObservation>,
-        measured: &'a BTreeMap<(String, String), f64>,
+        preflight_round_trips_ms: &'a BTreeMap<(String, String), f64>,
         now: OffsetDateTime,
     ) -> Self {
         let confirmed = observations.values().filter(|look| look.quorum_confirmed_read);
         let agreed = majority_observation(topology, observations);
-        let members = agreed
+        let member_list = agreed
             .into_iter()
             .chain(confirmed)
             .chain(observations.values())
             .find_map(|look| look.member_list.as_deref());
         Self {
             topology,
-            measured,
-            counters: false,
+            preflight_round_trips_ms,
+            shows_counters: false,
             observations,
-            names: servers_by_member_id(topology, members.unwrap_or_default()),
-            members,
-            agreed: agreed.and_then(|look| look.status.as_ref()),
+            server_names_by_id: servers_by_member_id(topology, member_list.unwrap_or_default()),
+            member_list,
+            majority_status: agreed.and_then(|look| look.status.as_ref()),
             now,
         }
     }
 
-    fn id(&self, name: &ServerName) -> Option<u64> {
-        self.names
+    fn member_id(&self, name: &ServerName) -> Option<u64> {
+        self.server_names_by_id
             .iter()
             .find(|(_, known)| *known == name.as_str())
             .map(|(id, _)| *id)
     }
 
     /// The members that are on none of the servers, and their alarms.
-    fn elsewhere(&self) -> MembersWithoutServer {
+    fn members_without_server(&self) -> MembersWithoutServer {
         let listed: BTreeMap<u64, String> = self
-            .members
+            .member_list
             .into_iter()
             .flatten()
-            .filter(|member| !self.names.contains_key(&member.id))
+            .filter(|member| !self.server_names_by_id.contains_key(&member.id))
             .map(|member| {
                 let member_of_no_server =
                     format!("{} ({}, ID {:x})", member.name, member.peer_urls.join(", "), member.id);
@@ -179,7 +182,7 @@ impl<'a> ObservedCluster<'a> {
             .observations
             .values()
             .flat_map(|look| &look.alarms)
-            .filter(|(id, _)| !self.names.contains_key(id))
+            .filter(|(id, _)| !self.server_names_by_id.contains_key(id))
             .collect();
         let whose = |id: &u64| match listed.get(id) {
             Some(member) => member.clone(),
@@ -195,9 +198,9 @@ impl<'a> ObservedCluster<'a> {
         }
     }
 
-    fn judged(&self, name: &ServerName, look: &StatusObservation) -> health::ObservedMemberHealth {
+    fn member_health(&self, name: &ServerName, look: &StatusObservation) -> health::ObservedMemberHealth {
         let server = self.topology.servers().get(name);
-        let member_id = self.id(name);
+        let member_id = self.member_id(name);
         let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == member_id) {
             Some(member) if member.is_learner => MemberRole::Learner,
             Some(_) => MemberRole::Voter,
@@ -212,7 +215,8 @@ impl<'a> ObservedCluster<'a> {
         };
         let status = look.status.as_ref();
         // It takes part as another one, so it is not counted as this one.
-        let copied = status.and_then(|status| detect_copied_data(name.as_str(), status.member_id, &self.names));
+        let copied =
+            status.and_then(|status| detect_copied_data(name.as_str(), status.member_id, &self.server_names_by_id));
         let unhealthy_reason = copied.map(|damage| damage.to_string());
         let unhealthy_reason = unhealthy_reason
             .or_else(|| look.status_error.clone())
@@ -220,11 +224,11 @@ impl<'a> ObservedCluster<'a> {
         let unhealthy_reason = unhealthy_reason.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
         let apart = member_id.is_some()
             && self
-                .agreed
+                .majority_status
                 .is_some_and(|agreed| look.has_separate_quorum_from(agreed.leader_id));
         let unhealthy_reason =
             unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
-        let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
+        let certificates = CERTIFICATE_FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
             Some((
                 (*purpose).to_owned(),
@@ -242,12 +246,12 @@ impl<'a> ObservedCluster<'a> {
             unhealthy_reason,
             writes_are_stalled: look.writes_hang_while_reads_work,
             member_id,
-            role: self.members.map(listed),
+            role: self.member_list.map(listed),
             leader_id: look.status.as_ref().map(|status| status.leader_id),
             ports_in_use: look.server.ports_in_use.clone(),
             election_timeout_ms: look.server.election_timeout_ms,
             fsyncs: look.fsync_stats,
-            alarms: self.alarms(member_id),
+            alarms: self.member_alarms(member_id),
             db_size_and_quota: look
                 .metrics
                 .as_ref()
@@ -263,37 +267,41 @@ impl<'a> ObservedCluster<'a> {
     }
 
     /// A member's alarms, as any member tells them.
-    fn alarms(&self, id: Option<u64>) -> BTreeSet<String> {
+    fn member_alarms(&self, id: Option<u64>) -> BTreeSet<String> {
         let all = self.observations.values().flat_map(|look| &look.alarms);
         all.filter(|(member, _)| Some(*member) == id)
             .map(|(_, alarm)| alarm.to_string())
             .collect()
     }
 
-    fn pairs(&self) -> Vec<ObservedPair> {
+    fn observed_pairs(&self) -> Vec<ObservedPair> {
         let servers = self.topology.servers();
         let pairs = servers.iter().flat_map(|from| servers.iter().map(move |to| (from, to)));
         pairs
             .filter(|(from, to)| from.0 != to.0)
-            .map(|(from, to)| self.pair(from, to))
+            .map(|(from, to)| self.observed_pair(from, to))
             .collect()
     }
 
-    fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> ObservedPair {
+    fn observed_pair(
+        &self,
+        (from, viewer): (&ServerName, &Server),
+        (to, peer): (&ServerName, &Server),
+    ) -> ObservedPair {
         let here = self.observations.get(from);
         let expected = peer_address(viewer, peer).ok();
         // etcd may count a peer as lost that it hears all the time (see `crate::fleet::members::stale_connections`).
         let heard = || {
-            let place = self.dialled(from, to, peer.peer_port)?;
+            let place = self.dialed_address(from, to, peer.peer_port)?;
             Some(here?.server.peers_with_live_streams.contains(&place))
         };
         let is_connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
-            let id = self.id(to);
+            let id = self.member_id(to);
             let active = metrics.active_peer_ids().into_iter().any(|active| Some(active) == id);
             active || heard() == Some(true)
         });
         let configured = peer_address(peer, viewer).ok().and_then(|address| address.ip());
-        let known: BTreeSet<String> = [configured, self.source(from, to)]
+        let known: BTreeSet<String> = [configured, self.source_address(from, to)]
             .into_iter()
             .flatten()
             .map(|address| address.to_string())
@@ -323,15 +331,15 @@ impl<'a> ObservedCluster<'a> {
                 .map(ToString::to_string),
             rejected_connections: rejected
                 .map(|RejectedConnections { count, address, error }| (*count, address.clone(), error.clone())),
-            round_trip_ms: self.round_trip(from, to, peer.peer_port),
+            round_trip_ms: self.round_trip_ms(from, to, peer.peer_port),
             packets_sent_and_lost: self
-                .source(to, from)
+                .source_address(to, from)
                 .and_then(|source| here?.server.packets_sent_and_lost.get(&source).copied()),
         }
     }
 
     /// Where one dials another: address and port, as the kernel has them.
-    fn dialled(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<String> {
+    fn dialed_address(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<String> {
         let address: IpAddr = self
             .observations
             .get(from)?
@@ -344,7 +352,7 @@ impl<'a> ObservedCluster<'a> {
     }
 
     /// The address by which the connections of `from` come to `to`.
-    fn source(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
+    fn source_address(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
         let servers = self.topology.servers();
         let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
         let (here, there) = (&self.observations.get(from)?.server, &self.observations.get(to)?.server);
@@ -365,10 +373,10 @@ impl<'a> ObservedCluster<'a> {
     }
 
     /// `lonely`: a peer is not connected to it.
-    fn member(&self, look: &StatusObservation, judged: &health::ObservedMemberHealth, lonely: bool) -> Value {
+    fn member_status(&self, look: &StatusObservation, judged: &health::ObservedMemberHealth, lonely: bool) -> Value {
         let (status, metrics) = (look.status.as_ref(), look.metrics.as_ref());
-        let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(large));
-        let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.counters { number(of) } else { Value::Null };
+        let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(i64_or_null));
+        let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.shows_counters { number(of) } else { Value::Null };
         let problem = judged.unreachable_reason.clone().or_else(|| {
             let stopped = judged
                 .inactive_service_state
@@ -387,11 +395,11 @@ impl<'a> ObservedCluster<'a> {
             .server
             .rejected_connections
             .iter()
-            .filter(|_| self.counters || lonely);
+            .filter(|_| self.shows_counters || lonely);
         let rejected = rejected.map(|rejected| {
             object!(REJECTED {
                 address: rejected.address.as_str(),
-                count: large(rejected.count),
+                count: i64_or_null(rejected.count),
                 error: rejected.error.as_str()
             })
         });
@@ -407,30 +415,33 @@ impl<'a> ObservedCluster<'a> {
             raft_term: number(&|status| Some(status.raft_term)),
             raft_index: counter(&|status| Some(status.raft_index)),
             raft_applied_index: counter(&|status| Some(status.raft_applied_index)),
-            leader_changes: metrics.and_then(|metrics| metrics.leader_changes).map(large),
+            leader_changes: metrics.and_then(|metrics| metrics.leader_changes).map(i64_or_null),
             db_size: counter(&|status| status.db_size),
             db_size_in_use: counter(&|status| status.db_size_in_use),
-            quota: metrics.and_then(|metrics| metrics.quota_bytes).map(large),
-            wal_fsync_ms: steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsync_stats(None))),
+            quota: metrics.and_then(|metrics| metrics.quota_bytes).map(i64_or_null),
+            wal_fsync_ms: rounding::stable_fsync_ms(
+                judged.fsyncs,
+                metrics.and_then(|metrics| metrics.fsync_stats(None))
+            ),
             alarms,
-            certificate_expiry: expiry(look),
-            clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
-            clock_uncertainty_ms: clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)),
+            certificate_expiry: certificate_expiry(look),
+            clock_offset_ms: clock.map(|clock| rounding::round_clock_offset(clock.ms)),
+            clock_uncertainty_ms: clock.map(|clock| rounding::round_up_uncertainty(clock.uncertainty_ms)),
             rejected: rejected.collect::<Vec<_>>(),
             snapshots: look
                 .server
                 .scheduled_snapshots
                 .as_ref()
-                .map_or(Value::Null, snapshots::value)
+                .map_or(Value::Null, snapshots::status_value)
         })
     }
 
     fn pair_status(&self, pair: &ObservedPair) -> Value {
         let find = |name: &str| self.observations.keys().find(|known| known.as_str() == name);
         let (from, to) = (find(&pair.from), find(&pair.to));
-        let source = from.zip(to).and_then(|(from, to)| self.source(from, to));
+        let source = from.zip(to).and_then(|(from, to)| self.source_address(from, to));
         let metrics = from.and_then(|from| self.observations.get(from)?.metrics.as_ref());
-        let id = to.and_then(|to| self.id(to)).map(|id| format!("{id:x}"));
+        let id = to.and_then(|to| self.member_id(to)).map(|id| format!("{id:x}"));
         let lost = metrics.map(|metrics| {
             let lost = metrics.disconnects_by_peer.iter();
             lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
@@ -450,25 +461,25 @@ impl<'a> ObservedCluster<'a> {
             address: pair.hosts_file_address.as_deref(),
             port: i64::from(pair.port),
             source_address: source.map(|address| address.to_string()),
-            rtt_ms: self.steady_round_trip(pair),
+            rtt_ms: self.rounded_round_trip_ms(pair),
             loss_percent: pair
                 .packets_sent_and_lost
                 .map(|_| pair.loss_percent().unwrap_or(0.0).floor()),
-            lost_streams: lost.map(large),
-            rejected: Some(large(rejected)).filter(|_| reached)
+            lost_streams: lost.map(i64_or_null),
+            rejected: Some(i64_or_null(rejected)).filter(|_| reached)
         })
     }
 
-    fn steady_round_trip(&self, pair: &ObservedPair) -> Option<f64> {
-        let measured = self.measured.get(&(pair.from.clone(), pair.to.clone()));
-        Some(steady::round_trip(
+    fn rounded_round_trip_ms(&self, pair: &ObservedPair) -> Option<f64> {
+        let measured = self.preflight_round_trips_ms.get(&(pair.from.clone(), pair.to.clone()));
+        Some(rounding::stable_round_trip_ms(
             pair.round_trip_ms?,
-            self.least_round_trip(pair),
+            self.min_round_trip_ms(pair),
             measured.copied(),
         ))
     }
 
-    fn least_round_trip(&self, pair: &ObservedPair) -> Option<f64> {
+    fn min_round_trip_ms(&self, pair: &ObservedPair) -> Option<f64> {
         let (_, from) = self.observations.iter().find(|(name, _)| name.as_str() == pair.from)?;
         let address = from.server.peer_addresses.get(&pair.to)?.parse().ok()?;
         let dialled = SocketAddr::new(address, pair.port);
@@ -497,7 +508,7 @@ impl<'a> ObservedCluster<'a> {
         let pairs = pairs.iter().map(|pair| ObservedConnection {
             from: pair.from.clone(),
             to: pair.to.clone(),
-            rtt_ms: self.steady_round_trip(pair),
+            rtt_ms: self.rounded_round_trip_ms(pair),
             is_dead: pair.is_connected == Some(false) || pair.dial_error.is_some(),
         });
         let title = format!("etcd cluster {}", self.topology.cluster_name());
@@ -506,13 +517,13 @@ impl<'a> ObservedCluster<'a> {
 
     /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
     /// low in a member's first minutes (`probing/status.go`).
-    fn round_trip(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
+    fn round_trip_ms(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
         let look = self.observations.get(from)?;
-        let id = self.id(to).map(|id| format!("{id:x}"));
+        let id = self.member_id(to).map(|id| format!("{id:x}"));
         // So near is only the end of a link.
         let servers = self.topology.servers();
         let linked = servers.get(to)?.is_reached_by_link_from(&servers.get(from)?.network);
-        let kernel = look.server.round_trips_ms.get(&self.dialled(from, to, port)?);
+        let kernel = look.server.round_trips_ms.get(&self.dialed_address(from, to, port)?);
         let kernel = kernel.filter(|_| !linked);
         let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean_seconds();
         let probed = || {
@@ -524,11 +535,11 @@ impl<'a> ObservedCluster<'a> {
     }
 }
 
-fn expiry(look: &StatusObservation) -> Value {
+fn certificate_expiry(look: &StatusObservation) -> Value {
     if look.server.certificates.is_empty() {
         return Value::Null;
     }
-    let ends = FILES.map(|(file, attribute, _)| {
+    let ends = CERTIFICATE_FILES.map(|(file, attribute, _)| {
         let certificate = look.server.certificates.get(file).and_then(|pem| parse(pem).ok());
         let end = certificate.and_then(|certificate| certificate.not_after.format(&Rfc3339).ok());
         (attribute, end.into())
@@ -536,11 +547,11 @@ fn expiry(look: &StatusObservation) -> Value {
     Value::from_fields(ends)
 }
 
-fn to_i64(count: usize) -> i64 {
+fn saturating_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 /// Null, if it is more than anything that is counted here can be.
-fn large(number: u64) -> Value {
+fn i64_or_null(number: u64) -> Value {
     i64::try_from(number).ok().into()
 }

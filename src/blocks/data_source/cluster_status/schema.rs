@@ -19,7 +19,7 @@ pub(super) fn schema() -> Schema {
 
 attributes! {
     /// The data source.
-    pub(super) struct Status as STATUS {
+    pub(super) struct StatusAttributes as STATUS {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
         cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_optional_input()]))],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in parallel. Default: `10s`.
@@ -112,13 +112,13 @@ attributes! {
         clock_uncertainty_ms: i64 [computed],
         /// Connections that the member rejected on its peer port within the last 10 minutes, according to its log. While all its peers are connected, such
         /// connections come from non-members, and are shown only with `counters`.
-        rejected: Vec<Rejected> [computed],
+        rejected: Vec<RejectedConnections> [computed],
         /// The scheduled snapshots that the server takes (`snapshots` of `etcd_member`). Null if it takes none.
         snapshots: SnapshotsStatus [computed],
     }
 
     /// An element of a member's `rejected`.
-    pub(super) struct Rejected as REJECTED {
+    pub(super) struct RejectedConnections as REJECTED {
         /// The source address of the rejected connections.
         address: String [computed],
         /// The number of rejected connections.

@@ -5,7 +5,7 @@ use crate::backend::etcd::status::snapshots::ScheduledSnapshotsStatus;
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
-pub(super) fn value(look: &ScheduledSnapshotsStatus) -> Value {
+pub(super) fn status_value(look: &ScheduledSnapshotsStatus) -> Value {
     let newest = look.newest_snapshot.as_ref();
     object!(SNAPSHOTS_STATUS {
         directory: look.directory.as_str(),

@@ -15,7 +15,7 @@ use crate::host::Output;
 use crate::plugin::codec::{attributes_type, encode};
 use crate::plugin::value::Value;
 
-fn topology() -> Topology {
+fn two_server_topology() -> Topology {
     topology_with_servers(&[("a1", "10.0.0.11"), ("b1", "10.0.0.21")])
 }
 
@@ -52,7 +52,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     ));
     output.elapsed = Duration::from_millis(10);
     StatusObservation {
-        server: look::parse_server_status(&output, &topology(), 2380, SystemTime::now()),
+        server: look::parse_server_status(&output, &two_server_topology(), 2380, SystemTime::now()),
         fsync_stats: metrics.fsync_stats(None).map(FsyncStats::from),
         metrics: Some(metrics),
         ..StatusObservation::default()
@@ -60,7 +60,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
 }
 
 /// The status that Terraform gets if one server sends these values and the other sends valid ones.
-fn status(number: &str, clock: &str) -> Value {
+fn status_with_one_odd_server(number: &str, clock: &str) -> Value {
     let looks = [
         ("a1", fake_observation(number, clock)),
         ("b1", fake_observation("25", "1700000000.000000000")),
@@ -69,7 +69,7 @@ fn status(number: &str, clock: &str) -> Value {
         .into_iter()
         .map(|(name, look)| (ServerName::parse(name).unwrap(), look))
         .collect();
-    let state = report::report(Value::object([]), &topology(), &looks, &BTreeMap::new());
+    let state = report::build_state(Value::object([]), &two_server_topology(), &looks, &BTreeMap::new());
     let r#type = attributes_type(&schema::schema().attributes);
     encode(&state, &r#type).expect("Terraform takes it");
     state
@@ -78,7 +78,7 @@ fn status(number: &str, clock: &str) -> Value {
 #[test]
 fn an_invalid_number_is_null_only_for_its_member() {
     for nonsense in ["NaN", "+Inf", "-1", "1e300"] {
-        let state = status(nonsense, "NaN");
+        let state = status_with_one_odd_server(nonsense, "NaN");
         let number = |server: &str, name: &str| state.at_path(&["members", server, name]).clone();
         for name in ["wal_fsync_ms", "quota", "leader_changes"] {
             assert!(number("a1", name).is_null(), "{nonsense}: {name}");
@@ -94,7 +94,7 @@ fn an_invalid_number_is_null_only_for_its_member() {
 }
 
 #[test]
-fn an_unasked_member_is_null_and_not_unhealthy() {
+fn an_unreachable_member_is_null_and_not_unhealthy() {
     let looks = ["a1", "b1"].map(|name| {
         let server_error = (name == "b1").then(|| "no answer".to_owned());
         let look = StatusObservation {
@@ -103,7 +103,12 @@ fn an_unasked_member_is_null_and_not_unhealthy() {
         };
         (ServerName::parse(name).unwrap(), look)
     });
-    let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
+    let state = report::build_state(
+        Value::object([]),
+        &two_server_topology(),
+        &looks.into(),
+        &BTreeMap::new(),
+    );
     assert!(state.get("has_quorum").is_null() && state.get("healthy").is_null());
     assert!(state.at_path(&["members", "b1", "healthy"]).is_null());
     assert_eq!(
@@ -122,7 +127,12 @@ fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
         look.server.service_state = "failed".to_owned();
         (ServerName::parse(name).unwrap(), look)
     });
-    let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
+    let state = report::build_state(
+        Value::object([]),
+        &two_server_topology(),
+        &looks.into(),
+        &BTreeMap::new(),
+    );
     let command = "`journalctl -u etcd-main.service || tail /var/l??/etcd-services/etcd-main.service.log`";
     let problems = state.get("problems").as_list().unwrap();
     let named = problems.iter().filter(|one| one.as_str().unwrap().contains(command));
@@ -130,7 +140,7 @@ fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
 }
 
 /// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
-fn of_three(answers: [(u64, usize); 3]) -> Value {
+fn status_of_three_members(answers: [(u64, usize); 3]) -> Value {
     let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];
     let topology = topology_with_servers(&servers);
     let member = |(id, (name, _)): (u64, (&str, &str))| Member {
@@ -167,12 +177,12 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
         (ServerName::parse(&own.name).unwrap(), look)
     });
     let looks: BTreeMap<ServerName, StatusObservation> = looks.collect();
-    report::report(Value::object([]), &topology, &looks, &BTreeMap::new())
+    report::build_state(Value::object([]), &topology, &looks, &BTreeMap::new())
 }
 
 #[test]
-fn the_first_member_does_not_speak_for_the_others() {
-    let state = of_three([(1, 1), (2, 3), (2, 3)]);
+fn the_majority_decides_leader_and_member_list() {
+    let state = status_of_three_members([(1, 1), (2, 3), (2, 3)]);
     assert_eq!(state.get("voters"), &Value::from(3_i64));
     assert_eq!(state.get("healthy_voters"), &Value::from(2_i64));
     assert_eq!(state.get("leader").as_str(), Some("b1"));
@@ -182,7 +192,7 @@ fn the_first_member_does_not_speak_for_the_others() {
 
 #[test]
 fn a_lone_leader_does_not_make_the_cluster_healthy() {
-    let state = of_three([(1, 1), (0, 3), (0, 3)]);
+    let state = status_of_three_members([(1, 1), (0, 3), (0, 3)]);
     assert_eq!(state.get("voters"), &Value::from(1_i64), "only a1 accepts writes");
     assert_eq!(state.get("healthy").as_bool(), Some(false));
     let codes = state.get("problem_codes").as_list().unwrap();
@@ -195,14 +205,14 @@ fn a_lone_leader_does_not_make_the_cluster_healthy() {
 fn an_outdated_member_list_is_no_split_brain() {
     // a1 catches up after c1 joined. Then c1 was removed between the two questions.
     for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
-        let state = of_three(answers);
+        let state = status_of_three_members(answers);
         assert_eq!(state.at_path(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
     }
 }
 
 #[test]
 fn without_a_quorum_each_member_has_its_own_error() {
-    let state = of_three([(0, 2); 3]);
+    let state = status_of_three_members([(0, 2); 3]);
     assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
     assert_eq!(state.get("has_quorum").as_bool(), Some(false));
     let error = state.at_path(&["members", "b1", "error"]).as_str();
@@ -212,10 +222,10 @@ fn without_a_quorum_each_member_has_its_own_error() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn no_number_breaks_the_status(
+    fn any_reported_number_gives_a_valid_status(
         number in "([-+]?[0-9]{0,22}([.][0-9]{0,5})?(e[-+]?[0-9]{0,4})?|[-+]?(NaN|Inf|inf|nan))",
         clock in "[-+]?[0-9]{0,20}([.][0-9N%]{0,10})?",
     ) {
-        status(&number, &clock);
+        status_with_one_odd_server(&number, &clock);
     }
 }

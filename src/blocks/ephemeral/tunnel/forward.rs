@@ -21,32 +21,32 @@ use crate::host::Tunnel;
 /// How long a member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often members are looked at.
-const AGAIN: Duration = Duration::from_secs(3);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Where the tunnel's connections go.
-pub(super) struct Forward {
+pub(super) struct Forwarder {
     connections: Arc<Connections>,
     cluster: ClusterModel,
     topology: Topology,
     /// How long a healthy member is waited for.
-    within: Duration,
+    healthy_member_timeout: Duration,
     /// The healthy members by the names of their servers, each with what cuts the connections to it.
-    healthy: Mutex<BTreeMap<String, CancellationToken>>,
+    healthy_members: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
-impl Forward {
+impl Forwarder {
     pub(super) fn new(
         connections: Arc<Connections>,
         cluster: ClusterModel,
         topology: Topology,
-        within: Duration,
+        healthy_member_timeout: Duration,
     ) -> Self {
         Self {
             connections,
             cluster,
             topology,
-            within,
-            healthy: Mutex::default(),
+            healthy_member_timeout,
+            healthy_members: Mutex::default(),
         }
     }
 
@@ -55,7 +55,7 @@ impl Forward {
     /// # Errors
     /// A message that says why there is none.
     pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
-        let deadline = Instant::now() + self.within;
+        let deadline = Instant::now() + self.healthy_member_timeout;
         loop {
             let last =
                 match client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
@@ -92,7 +92,7 @@ impl Forward {
         });
         let answers = join_all(asked).await;
         let mut reasons = Vec::new();
-        let mut healthy = self.healthy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut healthy = self.healthy_members.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, answer) in answers {
             match answer {
                 Ok(()) => drop(healthy.entry(name).or_default()),
@@ -112,7 +112,7 @@ impl Forward {
     }
 
     /// Looks again and again until the end.
-    pub(super) async fn watch(self: Arc<Self>, ended: CancellationToken) {
+    pub(super) async fn watch_member_health(self: Arc<Self>, ended: CancellationToken) {
         let watching = async {
             loop {
                 // If no member answers any more, the borrowed certificate may have been replaced.
@@ -121,13 +121,13 @@ impl Forward {
                         .await
                 {
                     loop {
-                        sleep(AGAIN).await;
+                        sleep(HEALTH_CHECK_INTERVAL).await;
                         if self.check_member_health(&etcd_client).await.is_err() {
                             break;
                         }
                     }
                 }
-                sleep(AGAIN).await;
+                sleep(HEALTH_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -137,15 +137,15 @@ impl Forward {
     }
 
     /// Takes connections until the end.
-    pub(super) async fn accept(self: Arc<Self>, listener: Listener, ended: CancellationToken) {
-        let pass = |stream| Arc::clone(&self).pass(stream, ended.clone());
-        listener.accept(ended.clone(), pass).await;
+    pub(super) async fn accept_connections(self: Arc<Self>, listener: Listener, ended: CancellationToken) {
+        let pass = |stream| Arc::clone(&self).forward_connection(stream, ended.clone());
+        listener.accept_connections(ended.clone(), pass).await;
     }
 
     /// Passes everything on, both ways.
-    async fn pass(self: Arc<Self>, mut stream: Stream, ended: CancellationToken) {
+    async fn forward_connection(self: Arc<Self>, mut stream: Stream, ended: CancellationToken) {
         let found = tokio::select! {
-            found = timeout(self.within, self.to_a_healthy_one()) => found,
+            found = timeout(self.healthy_member_timeout, self.connect_to_healthy_member()) => found,
             () = ended.cancelled() => return,
         };
         let Ok((name, mut tunnel, cut)) = found else {
@@ -165,12 +165,16 @@ impl Forward {
     }
 
     /// A stream to the first healthy member that takes one, and what will cut it.
-    async fn to_a_healthy_one(&self) -> (String, Tunnel, CancellationToken) {
+    async fn connect_to_healthy_member(&self) -> (String, Tunnel, CancellationToken) {
         loop {
-            let healthy = self.healthy.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let healthy = self
+                .healthy_members
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
             for (name, cut) in healthy {
                 // One that does not answer any more shows by that; the next look takes it out.
-                if let Ok(Some(tunnel)) = timeout(QUERY_TIMEOUT, self.dial(&name)).await {
+                if let Ok(Some(tunnel)) = timeout(QUERY_TIMEOUT, self.dial_client_port(&name)).await {
                     return (name, tunnel, cut);
                 }
             }
@@ -178,7 +182,7 @@ impl Forward {
         }
     }
 
-    async fn dial(&self, name: &str) -> Option<Tunnel> {
+    async fn dial_client_port(&self, name: &str) -> Option<Tunnel> {
         let (_, place) = self.topology.find_server(name).ok()?;
         let server = self.cluster.server(name).ok()?;
         let host = self.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;

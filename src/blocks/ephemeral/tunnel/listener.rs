@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 use crate::host::platform::{self, PrivateSocket};
 
 /// The most connections that are passed on at a time. Each takes a few descriptors; further ones wait.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// Pause after a connection that could not be taken, such as where no descriptor is left; it doubles up to the other.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 /// The socket's name. etcd's clients check a member's certificate for the last part of the path, and every member's is good for this one.
-const SOCKET: &str = "localhost";
+const SOCKET_FILE_NAME: &str = "localhost";
 
 pub(super) type Stream = Either<TcpStream, platform::Stream>;
 
@@ -38,7 +38,7 @@ impl Listener {
     ///
     /// # Errors
     /// If the system has none.
-    pub(super) async fn port() -> io::Result<Self> {
+    pub(super) async fn bind_port() -> io::Result<Self> {
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map(Self::Port)
     }
 
@@ -46,8 +46,8 @@ impl Listener {
     ///
     /// # Errors
     /// If the folder or the socket can't be made, with the path.
-    pub(super) fn socket() -> io::Result<Self> {
-        PrivateSocket::bind("etcd-tunnel-", SOCKET).map(Self::Socket)
+    pub(super) fn bind_socket() -> io::Result<Self> {
+        PrivateSocket::bind("etcd-tunnel-", SOCKET_FILE_NAME).map(Self::Socket)
     }
 
     /// Where to connect to: `127.0.0.1:40123`, or the socket's path.
@@ -61,7 +61,7 @@ impl Listener {
         }
     }
 
-    async fn next(&self) -> io::Result<Stream> {
+    async fn accept_one(&self) -> io::Result<Stream> {
         match self {
             Self::Port(listener) => listener.accept().await.map(|(stream, _)| Either::Left(stream)),
             Self::Socket(socket) => socket.accept().await.map(Either::Right),
@@ -69,20 +69,20 @@ impl Listener {
     }
 
     /// Takes connections until the end, and has each passed on.
-    pub(super) async fn accept<F>(self, ended: CancellationToken, pass: impl Fn(Stream) -> F)
+    pub(super) async fn accept_connections<F>(self, ended: CancellationToken, pass: impl Fn(Stream) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let room = Arc::new(Semaphore::new(CONNECTIONS));
-        let mut pause = FIRST_PAUSE;
+        let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let mut pause = INITIAL_ACCEPT_BACKOFF;
         let taking = async {
             loop {
                 let Ok(place) = Arc::clone(&room).acquire_owned().await else {
                     return;
                 };
-                match self.next().await {
+                match self.accept_one().await {
                     Ok(stream) => {
-                        pause = FIRST_PAUSE;
+                        pause = INITIAL_ACCEPT_BACKOFF;
                         let passing = pass(stream);
                         tokio::spawn(async move {
                             passing.await;
@@ -92,7 +92,7 @@ impl Listener {
                     Err(error) => {
                         tracing::warn!(%error, ?pause, "the tunnel could not take a connection, and tries again after a pause");
                         sleep(pause).await;
-                        pause = (pause * 2).min(LONGEST_PAUSE);
+                        pause = (pause * 2).min(MAX_ACCEPT_BACKOFF);
                     }
                 }
             }
@@ -129,14 +129,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_has_a_private_directory_that_is_removed_with_it() {
-        let listener = Listener::socket().expect("a socket");
+        let listener = Listener::bind_socket().expect("a socket");
         let address = PathBuf::from(listener.address().expect("a path"));
         assert!(address.is_absolute() && address.ends_with("localhost"), "{address:?}");
         let folder = address.parent().expect("a folder").to_owned();
         let mode = std::fs::metadata(&folder).expect("there").permissions().mode();
         assert_eq!(mode & 0o7777, 0o700);
         let ended = CancellationToken::new();
-        let accepting = tokio::spawn(listener.accept(ended.clone(), echo));
+        let accepting = tokio::spawn(listener.accept_connections(ended.clone(), echo));
         assert_eq!(
             send_and_read_byte(UnixStream::connect(&address).await.expect("connected")).await,
             b'7'
@@ -147,8 +147,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_beyond_the_limit_wait_for_a_place() {
-        let listener = Listener::port().await.expect("a port");
+    async fn connections_beyond_the_limit_wait() {
+        let listener = Listener::bind_port().await.expect("a port");
         let address = listener.address().expect("a port");
         let (now, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let ended = CancellationToken::new();
@@ -161,18 +161,18 @@ mod tests {
                 now.fetch_sub(1, Ordering::SeqCst);
             }
         };
-        tokio::spawn(listener.accept(ended.clone(), pass));
+        tokio::spawn(listener.accept_connections(ended.clone(), pass));
         let open = async |_: usize| TcpStream::connect(&address).await.expect("connected");
-        let mut idle = join_all((0..CONNECTIONS).map(open)).await;
+        let mut idle = join_all((0..MAX_CONNECTIONS).map(open)).await;
         let mut last = open(0).await;
         last.write_all(b"7").await.expect("written");
         let waiting = timeout(Duration::from_millis(300), last.read_u8()).await;
         assert!(waiting.is_err(), "one more than the limit was served");
-        assert_eq!(now.load(Ordering::SeqCst), CONNECTIONS);
+        assert_eq!(now.load(Ordering::SeqCst), MAX_CONNECTIONS);
         idle.pop();
         let served = timeout(Duration::from_secs(5), last.read_u8()).await;
         assert_eq!(served.expect("it has a place now").expect("read"), b'7');
-        assert_eq!(most.load(Ordering::SeqCst), CONNECTIONS);
+        assert_eq!(most.load(Ordering::SeqCst), MAX_CONNECTIONS);
         ended.cancel();
     }
 
@@ -208,7 +208,7 @@ mod tests {
     #[tokio::test]
     #[ignore = "without_descriptors_it_waits_and_does_not_spin runs it"]
     async fn without_descriptors() {
-        let listener = Listener::port().await.expect("a port");
+        let listener = Listener::bind_port().await.expect("a port");
         let client = TcpStream::connect(listener.address().expect("a port"))
             .await
             .expect("connected");
@@ -224,7 +224,7 @@ mod tests {
             taken.push(std::fs::File::open("/dev/null").expect("the one that was free"));
             ticks
         };
-        tokio::spawn(listener.accept(CancellationToken::new(), echo));
+        tokio::spawn(listener.accept_connections(CancellationToken::new(), echo));
         sleep(Duration::from_secs(2)).await;
         assert!(!asking.is_finished(), "a descriptor was left");
         taken.clear();

@@ -23,16 +23,16 @@ use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
-use forward::Forward;
+use forward::Forwarder;
 use listener::Listener;
 use warnings::Warning;
 
 /// How long a healthy member is waited for.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 attributes! {
     /// The ephemeral resource.
-    struct TunnelObject as TUNNEL {
+    struct TunnelAttributes as TUNNEL {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`. Default: `30s`.
@@ -54,8 +54,8 @@ attributes! {
 pub struct Tunnel {
     connections: Arc<Connections>,
     /// Those that are open, by what their private data say.
-    open: Mutex<HashMap<String, DropGuard>>,
-    numbers: AtomicU64,
+    open_tunnels: Mutex<HashMap<String, DropGuard>>,
+    next_tunnel_id: AtomicU64,
 }
 
 impl Tunnel {
@@ -63,12 +63,12 @@ impl Tunnel {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
-            open: Mutex::default(),
-            numbers: AtomicU64::default(),
+            open_tunnels: Mutex::default(),
+            next_tunnel_id: AtomicU64::default(),
         }
     }
 
-    async fn start(&self, context: &Context, mut config: Value) -> Result<OpenResponse, Diagnostics> {
+    async fn open_tunnel(&self, context: &Context, mut config: Value) -> Result<OpenResponse, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
         let at = TUNNEL.cluster().to_path();
         let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
@@ -78,40 +78,40 @@ impl Tunnel {
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
-        let within = timeouts::parse_or_default(&config, TUNNEL.timeout(), TIMEOUT)?;
+        let within = timeouts::parse_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
         let tls = cluster
             .certificate_authorities
             .as_ref()
             .map(|all| all.client.trusted_pem().to_owned());
-        let forward = Arc::new(Forward::new(Arc::clone(&self.connections), cluster, topology, within));
+        let forward = Arc::new(Forwarder::new(Arc::clone(&self.connections), cluster, topology, within));
         let ended = CancellationToken::new();
         let guard = ended.clone().drop_guard();
         let healthy = tokio::select! {
             healthy = forward.wait_for_healthy_member() => healthy,
             () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
-        if let Err(why) = healthy {
+        if let Err(reason) = healthy {
             // A plan opens it too, perhaps the one that is to bring the members back.
-            diagnostics.push(Warning::Unanswered { why }.into());
+            diagnostics.push(Warning::NoHealthyMember { reason }.into());
         }
         let private = config.known(TUNNEL.unix_socket()) == Some(true);
         if tls.is_none() && !private {
             let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
-            diagnostics.push(Warning::OpenToAll { cluster }.into());
+            diagnostics.push(Warning::OpenToAllLocalUsers { cluster }.into());
         }
         let no_place =
             |error: std::io::Error| trouble("The tunnel can't open a local port or socket", error.to_string());
         let listener = if private {
-            Listener::socket()
+            Listener::bind_socket()
         } else {
-            Listener::port().await
+            Listener::bind_port().await
         };
         let listener = listener.map_err(no_place)?;
         let address = listener.address().map_err(no_place)?;
-        tokio::spawn(Arc::clone(&forward).watch(ended.clone()));
-        tokio::spawn(forward.accept(listener, ended));
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed).to_string();
-        self.all().insert(number.clone(), guard);
+        tokio::spawn(Arc::clone(&forward).watch_member_health(ended.clone()));
+        tokio::spawn(forward.accept_connections(listener, ended));
+        let number = self.next_tunnel_id.fetch_add(1, Ordering::Relaxed).to_string();
+        self.lock_open_tunnels().insert(number.clone(), guard);
         let scheme = match (private, tls.is_some()) {
             (true, _) => "unix",
             (false, true) => "https",
@@ -129,8 +129,8 @@ impl Tunnel {
         })
     }
 
-    fn all(&self) -> std::sync::MutexGuard<'_, HashMap<String, DropGuard>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_open_tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<String, DropGuard>> {
+        self.open_tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,12 +161,15 @@ impl EphemeralResource for Tunnel {
     }
 
     async fn open(&self, context: &Context, config: Value) -> OpenResponse {
-        self.start(context, config).await.unwrap_or_else(OpenResponse::from)
+        self.open_tunnel(context, config)
+            .await
+            .unwrap_or_else(OpenResponse::from)
     }
 
     async fn close(&self, _context: &Context, private: Vec<u8>) -> Diagnostics {
         // Dropping the guard ends the listener and every stream.
-        self.all().remove(String::from_utf8_lossy(&private).as_ref());
+        self.lock_open_tunnels()
+            .remove(String::from_utf8_lossy(&private).as_ref());
         Diagnostics::new()
     }
 }

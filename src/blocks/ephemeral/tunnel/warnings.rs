@@ -7,24 +7,24 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case", prefix = "tunnel-")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "unanswered")]
-    Unanswered { why: String },
+    NoHealthyMember { reason: String },
     /// Without TLS nothing but the place keeps others out.
     #[strum(serialize = "open-to-all")]
-    OpenToAll { cluster: &'a str },
+    OpenToAllLocalUsers { cluster: &'a str },
 }
 
 impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::Unanswered { why } => {
+            Warning::NoHealthyMember { reason } => {
                 let detail = format!(
-                    "No member of a quorum answers ({why}). The tunnel is open, and its connections wait for a healthy member. If members are \
+                    "No member of a quorum answers ({reason}). The tunnel is open, and its connections wait for a healthy member. If members are \
                      created in the same apply, make the tunnel wait for them: depends_on = [etcd_member.<name>]."
                 );
                 Diagnostic::warning(code, "The tunnel reaches no healthy member yet", detail).at(TUNNEL.cluster())
             }
-            Warning::OpenToAll { cluster } => {
+            Warning::OpenToAllLocalUsers { cluster } => {
                 let detail = format!(
                     "Cluster {cluster} has no TLS. Every user of the machine that runs Terraform can read and write \
                      its keys through the tunnel's port. Set unix_socket = true, or turn TLS on."

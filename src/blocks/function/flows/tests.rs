@@ -8,7 +8,7 @@ fn server(network: &str, private: &str, public: impl Into<Value>) -> Value {
     ])
 }
 
-fn three(public_of_b1: impl Into<Value>) -> Value {
+fn three_servers(public_of_b1: impl Into<Value>) -> Value {
     Value::object([
         ("a1", server("a", "10.0.0.11", "203.0.113.11")),
         ("a2", server("a", "10.0.0.12", "203.0.113.12")),
@@ -16,15 +16,15 @@ fn three(public_of_b1: impl Into<Value>) -> Value {
     ])
 }
 
-fn keys(flows: &Value) -> Vec<&str> {
+fn flow_keys(flows: &Value) -> Vec<&str> {
     flows.as_map().unwrap().keys().map(String::as_str).collect()
 }
 
 #[test]
 fn each_pair_has_a_flow_by_the_address_that_its_network_uses() {
-    let flows = PeerFlows.call(&[three("203.0.113.21")]).unwrap();
+    let flows = PeerFlows.call(&[three_servers("203.0.113.21")]).unwrap();
     assert_eq!(
-        keys(&flows),
+        flow_keys(&flows),
         [
             "a1 peer from a2",
             "a1 peer from b1",
@@ -45,21 +45,21 @@ fn each_pair_has_a_flow_by_the_address_that_its_network_uses() {
 
 #[test]
 fn the_keys_are_known_before_the_machines_have_addresses() {
-    let known = PeerFlows.call(&[three("203.0.113.21")]).unwrap();
-    let planned = PeerFlows.call(&[three(Value::Unknown)]).unwrap();
-    assert_eq!(keys(&known), keys(&planned));
+    let known = PeerFlows.call(&[three_servers("203.0.113.21")]).unwrap();
+    let planned = PeerFlows.call(&[three_servers(Value::Unknown)]).unwrap();
+    assert_eq!(flow_keys(&known), flow_keys(&planned));
     assert!(planned.get("a1 peer from b1").get("source_cidr").is_unknown());
     assert!(planned.get("b1 peer from a1").get("address").is_unknown());
     assert!(planned.get("a1 peer from a2").is_wholly_known());
     assert!(PeerFlows.call(&[Value::Unknown]).unwrap().is_unknown());
-    let mut servers = three("203.0.113.21");
+    let mut servers = three_servers("203.0.113.21");
     servers.set("b1", Value::Unknown);
     assert!(PeerFlows.call(&[servers]).unwrap().is_unknown());
 }
 
 #[test]
-fn a_nat_that_goes_out_by_other_addresses_is_let_through_by_these() {
-    let mut servers = three("203.0.113.21");
+fn flows_from_behind_a_nat_use_its_egress_addresses() {
+    let mut servers = three_servers("203.0.113.21");
     let mut b1 = servers.get("b1").clone();
     b1.set(
         "egress_addresses",
@@ -75,8 +75,8 @@ fn a_nat_that_goes_out_by_other_addresses_is_let_through_by_these() {
 
 #[test]
 fn a_server_without_public_address_can_t_be_reached_from_another_network() {
-    for b1 in [three(Value::Null), {
-        let mut servers = three(Value::Null);
+    for b1 in [three_servers(Value::Null), {
+        let mut servers = three_servers(Value::Null);
         servers.set("a1", server("a", "10.0.0.11", Value::Unknown));
         servers
     }] {
@@ -87,14 +87,14 @@ fn a_server_without_public_address_can_t_be_reached_from_another_network() {
 
 #[test]
 fn an_outbound_only_server_connects_to_the_others() {
-    let mut servers = three(Value::Null);
+    let mut servers = three_servers(Value::Null);
     let mut b1 = servers.get("b1").clone();
     b1.set("outbound_only", true);
     b1.set("peer_port", 2390);
     servers.set("b1", b1);
     let flows = PeerFlows.call(&[servers]).unwrap();
     assert_eq!(
-        keys(&flows),
+        flow_keys(&flows),
         [
             "a1 link from b1",
             "a1 peer from a2",
@@ -111,14 +111,14 @@ fn an_outbound_only_server_connects_to_the_others() {
 
 #[test]
 fn clients_and_ssh_come_from_the_ranges_that_are_given() {
-    let mut servers = three("203.0.113.21");
+    let mut servers = three_servers("203.0.113.21");
     let mut a1 = servers.get("a1").clone();
     a1.set("ssh", Value::object([("port", 2222.into())]));
     servers.set("a1", a1);
     let sources = Value::object([("ssh", Value::object([("office", "198.51.100.0/24".into())]))]);
     let flows = AccessFlows.call(&[servers.clone(), sources]).unwrap();
     assert_eq!(
-        keys(&flows),
+        flow_keys(&flows),
         ["a1 ssh from office", "a2 ssh from office", "b1 ssh from office"]
     );
     assert_eq!(flows.get("a1 ssh from office").get("port").as_i64(), Some(2222));
@@ -130,8 +130,8 @@ fn clients_and_ssh_come_from_the_ranges_that_are_given() {
 }
 
 #[test]
-fn k3s_servers_need_more_than_etcd_between_them() {
-    let flows = K3sFlows.call(&[three("203.0.113.21")]).unwrap();
+fn k3s_servers_need_more_ports_than_those_of_etcd() {
+    let flows = K3sFlows.call(&[three_servers("203.0.113.21")]).unwrap();
     let to_b1 = flows
         .as_map()
         .unwrap()
@@ -142,7 +142,7 @@ fn k3s_servers_need_more_than_etcd_between_them() {
 }
 
 #[test]
-fn an_agent_needs_no_etcd_and_has_no_api() {
+fn a_k3s_agent_has_no_etcd_flows_and_no_api_port() {
     let node = |network: &str, last: u8, agent: bool| {
         Value::object([
             ("network", network.into()),
@@ -185,8 +185,8 @@ fn an_agent_needs_no_etcd_and_has_no_api() {
 }
 
 #[test]
-fn a_server_whose_address_changes_comes_from_anywhere() {
-    let flows = PeerFlows.call(&[three("home.example.net")]).unwrap();
+fn a_server_with_a_changing_address_may_connect_from_anywhere() {
+    let flows = PeerFlows.call(&[three_servers("home.example.net")]).unwrap();
     let from = flows.get("a1 peer from b1");
     assert_eq!(from.get("source_cidr").as_str(), Some("0.0.0.0/0"));
     let to = flows.get("b1 peer from a1");
@@ -195,13 +195,13 @@ fn a_server_whose_address_changes_comes_from_anywhere() {
 
 #[test]
 fn k3s_opens_no_port_of_etcd_to_an_outbound_only_server() {
-    let mut servers = three(Value::Null);
+    let mut servers = three_servers(Value::Null);
     let mut b1 = servers.get("b1").clone();
     b1.set("outbound_only", true);
     b1.set("peer_port", 2390);
     servers.set("b1", b1);
     let flows = K3sFlows.call(&[servers]).unwrap();
-    let mut from_b1 = keys(&flows);
+    let mut from_b1 = flow_keys(&flows);
     from_b1.retain(|key| key.starts_with("a1") && key.ends_with("from b1"));
     assert_eq!(
         from_b1,

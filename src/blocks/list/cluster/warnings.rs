@@ -7,24 +7,24 @@ use crate::plugin::diagnostics::{Diagnostic, Severity};
 #[strum(serialize_all = "kebab-case", prefix = "list-")]
 pub(crate) enum Warning<'a> {
     ServerSkipped {
-        name: &'a str,
-        why: String,
+        server: &'a str,
+        reason: String,
     },
     #[strum(serialize = "cluster-not-read")]
-    ClusterNotRead(Diagnostic),
+    ClusterImportFailed(Diagnostic),
 }
 
 impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::ServerSkipped { name, why } => {
-                let summary = format!("Server {name} was skipped");
-                let detail = format!("Clusters on this server are not listed. {why}");
-                Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry_path(name))
+            Warning::ServerSkipped { server, reason } => {
+                let summary = format!("Server {server} was skipped");
+                let detail = format!("Clusters on this server are not listed. {reason}");
+                Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry_path(server))
             }
             // A path of the managed resource means nothing in the list's own configuration.
-            Warning::ClusterNotRead(one) => {
+            Warning::ClusterImportFailed(one) => {
                 let own = one.code.filter(|_| one.severity == Severity::Warning);
                 Diagnostic::warning(own.unwrap_or(code), one.summary, one.detail)
             }

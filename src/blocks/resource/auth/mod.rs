@@ -23,7 +23,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
-const KIND: &str = "auth";
+const ENTITY_KIND: &str = "auth";
 
 pub struct AuthResource {
     connections: Arc<Connections>,
@@ -43,13 +43,13 @@ impl AuthResource {
         if !is_auth_enabled(&api).await? {
             return Ok(None);
         }
-        let private = AccessEntity::from_block(KIND, state)
+        let private = AccessEntity::from_block(ENTITY_KIND, state)
             .refreshed_private_state(&api, &request.private)
             .await?;
         Ok(Some((state.clone(), private)))
     }
 
-    async fn switch_on(
+    async fn enable_auth(
         &self,
         cluster: &TargetCluster<'_>,
         api: &MemberApi,
@@ -75,8 +75,8 @@ impl AuthResource {
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }
 
-    async fn switch_off(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let thing = AccessEntity::from_block(KIND, prior);
+    async fn disable_auth(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
         // The create after this finds it on.
         if thing.is_being_replaced(private) {
             return Ok(());
@@ -93,19 +93,19 @@ impl AuthResource {
         Ok(thing.delete_owner_record(&api).await?)
     }
 
-    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let only_claim =
             ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost;
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| match only_claim {
             true => Ok(claim.take_ownership(api, true).await?),
-            false => self.switch_on(cluster, api, claim).await,
+            false => self.enable_auth(cluster, api, claim).await,
         };
-        let named = (KIND, "Access control", AUTH.cluster().to_path());
+        let named = (ENTITY_KIND, "Access control", AUTH.cluster().to_path());
         updating::create_or_update(&self.connections, named, &request, work).await
     }
 }
 
-fn needs_tls(block: &Value) -> Diagnostics {
+fn check_tls_is_enabled(block: &Value) -> Diagnostics {
     if block.known(AUTH.cluster().tls().enabled()) != Some(false) {
         return Diagnostics::new();
     }
@@ -144,18 +144,18 @@ impl Resource for AuthResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        needs_tls(config)
+        check_tls_is_enabled(config)
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let needs_tls = needs_tls(&request.planned);
-        let mut response = plan_resource(&self.connections, KIND, request);
+        let needs_tls = check_tls_is_enabled(&request.planned);
+        let mut response = plan_resource(&self.connections, ENTITY_KIND, request);
         response.diagnostics.append(needs_tls);
         response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        plan_destroy(&self.connections, KIND, prior, &private).await
+        plan_destroy(&self.connections, ENTITY_KIND, prior, &private).await
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -164,15 +164,15 @@ impl Resource for AuthResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.switch_off(&request.prior, &request.private).await;
-        delete_response(&self.connections, (KIND, "Access control"), request, outcome).await
+        let outcome = self.disable_auth(&request.prior, &request.private).await;
+        delete_response(&self.connections, (ENTITY_KIND, "Access control"), request, outcome).await
     }
 }

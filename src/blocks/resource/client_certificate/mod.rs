@@ -23,7 +23,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 /// The attributes that are computed when a certificate is issued.
-const ISSUED: [Field<String>; 4] = [
+const ISSUED_ATTRIBUTES: [Field<String>; 4] = [
     CERTIFICATE.certificate_pem(),
     CERTIFICATE.private_key_pem(),
     CERTIFICATE.ca_pem(),
@@ -40,11 +40,11 @@ impl ClientCertificateResource {
         Self { connections }
     }
 
-    fn issue(&self, request: ApplyRequest) -> ApplyResponse {
+    fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
         let is_open = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
-        if !is_open || !is_due(&request.prior, &request.planned, clock::now()) {
+        if !is_open || !is_issuance_due(&request.prior, &request.planned, clock::now()) {
             return ApplyResponse {
-                state: with_same_certificate(&request.prior, request.planned),
+                state: with_prior_certificate(&request.prior, request.planned),
                 private: Vec::new(),
                 diagnostics: Diagnostics::new(),
             };
@@ -64,8 +64,8 @@ impl ClientCertificateResource {
     }
 }
 
-fn with_same_certificate(prior: &Value, mut planned: Value) -> Value {
-    for name in ISSUED {
+fn with_prior_certificate(prior: &Value, mut planned: Value) -> Value {
+    for name in ISSUED_ATTRIBUTES {
         planned.set(name, prior.get(name).clone());
     }
     // During a rotation, the authorities that clients must trust change with the cluster.
@@ -83,7 +83,7 @@ fn client_ca_certificate(block: &Value) -> &Value {
 }
 
 /// Whether the configuration asks for another certificate than the state has.
-fn is_another(prior: &Value, planned: &Value) -> bool {
+fn needs_different_certificate(prior: &Value, planned: &Value) -> bool {
     let arguments = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()];
     prior.is_null()
         || arguments.iter().any(|name| prior.get(name) != planned.get(name))
@@ -91,8 +91,8 @@ fn is_another(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Whether the one of the state is to be followed by another.
-fn is_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
-    if is_another(prior, planned) {
+fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
+    if needs_different_certificate(prior, planned) {
         return true;
     }
     let end = prior
@@ -130,7 +130,7 @@ impl Resource for ClientCertificateResource {
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         // The plan reads no clock: Terraform repeats it at the apply, perhaps hours later, and wants the same result.
-        let due = is_due(&request.state, &request.state, clock::now());
+        let due = is_issuance_due(&request.state, &request.state, clock::now());
         ReadResponse {
             state: request.state,
             private: PrivateState::default()
@@ -144,15 +144,15 @@ impl Resource for ClientCertificateResource {
         let (prior, mut planned) = (&request.prior, request.planned);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || model::renew_before(&planned).ok() > model::renew_before(prior).ok();
-        if is_another(prior, &planned)
+        if needs_different_certificate(prior, &planned)
             || renews_earlier
             || PrivateState::decode(&request.private).has_flag(PrivateFlag::RenewalDue)
         {
-            for name in ISSUED {
+            for name in ISSUED_ATTRIBUTES {
                 planned.set(name, Value::Unknown);
             }
         } else {
-            planned = with_same_certificate(prior, planned);
+            planned = with_prior_certificate(prior, planned);
         }
         PlanResponse {
             planned,
@@ -163,11 +163,11 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue(request)
+        self.issue_if_due(request)
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue(request)
+        self.issue_if_due(request)
     }
 
     async fn delete(&self, _context: &Context, _request: ApplyRequest) -> ApplyResponse {
@@ -184,7 +184,7 @@ impl Resource for ClientCertificateResource {
 mod tests {
     use super::*;
 
-    fn state(expires_at: &str) -> Value {
+    fn state_expiring_at(expires_at: &str) -> Value {
         Value::object([
             ("common_name", "backup".into()),
             ("lifetime", "240h".into()),
@@ -193,24 +193,30 @@ mod tests {
         ])
     }
 
-    fn due(prior: &Value, planned: &Value) -> bool {
+    fn is_due_at_fixed_time(prior: &Value, planned: &Value) -> bool {
         let now = OffsetDateTime::from_unix_timestamp(1_700_000_000).unwrap();
-        is_due(prior, planned, now)
+        is_issuance_due(prior, planned, now)
     }
 
     #[test]
     fn a_certificate_is_reissued_before_expiry_or_when_arguments_change() {
         // 1 700 000 000 is 2023-11-14T22:13:20Z.
-        let fresh = state("2023-11-20T00:00:00Z");
-        assert!(due(&Value::Null, &fresh));
-        assert!(!due(&fresh, &fresh));
-        assert!(due(&state("2023-11-16T00:00:00Z"), &fresh), "in its last two days");
-        assert!(due(&state("2023-11-14T00:00:00Z"), &fresh), "ended");
+        let fresh = state_expiring_at("2023-11-20T00:00:00Z");
+        assert!(is_due_at_fixed_time(&Value::Null, &fresh));
+        assert!(!is_due_at_fixed_time(&fresh, &fresh));
+        assert!(
+            is_due_at_fixed_time(&state_expiring_at("2023-11-16T00:00:00Z"), &fresh),
+            "in its last two days"
+        );
+        assert!(
+            is_due_at_fixed_time(&state_expiring_at("2023-11-14T00:00:00Z"), &fresh),
+            "ended"
+        );
         let mut other = fresh.clone();
         other.set("common_name", "another");
-        assert!(due(&fresh, &other));
+        assert!(is_due_at_fixed_time(&fresh, &other));
         let mut earlier = fresh.clone();
         earlier.set("renew_before", "200h");
-        assert!(due(&fresh, &earlier));
+        assert!(is_due_at_fixed_time(&fresh, &earlier));
     }
 }

@@ -1,7 +1,7 @@
 //! Whether a cluster was founded. Its state may be from before: a create ends before its members start.
 
 use super::refusals::ClusterRefusal;
-use super::{ClusterResource, to_model};
+use super::{ClusterResource, decode_without_cas};
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::blocks::ownership::bootstrapped::{is_all_data_lost, observed_bootstrapped};
 use crate::config::model::bootstrap_phase::phase_from_state;
@@ -16,9 +16,9 @@ impl ClusterResource {
     /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match observed_bootstrapped(&self.connections, prior, CLUSTER.token()) {
-            None if is_at_stake(prior, planned) => {
+            None if plan_depends_on_bootstrap(prior, planned) => {
                 let before = PriorCluster {
-                    cluster: to_model(prior).ok()?,
+                    cluster: decode_without_cas(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
                     bootstrap_phase: phase_from_state(prior),
                 };
@@ -38,7 +38,7 @@ impl ClusterResource {
 }
 
 /// Whether a plan changes anything that hangs on whether the cluster is founded.
-pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
+pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool {
     let changed = |name: &Field| prior.get(name) != planned.get(name);
     [
         CLUSTER.name().untyped(),
@@ -56,7 +56,7 @@ pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
 ///
 /// # Errors
 /// If the state can't be read. A cluster that is in it is never taken for a new one.
-pub(super) fn before(prior: &Value) -> Result<Option<PriorCluster>, Diagnostics> {
+pub(super) fn decode_prior_state(prior: &Value) -> Result<Option<PriorCluster>, Diagnostics> {
     if prior.is_null() {
         return Ok(None);
     }

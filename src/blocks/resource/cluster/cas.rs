@@ -18,16 +18,16 @@ use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value, to_value};
 
 /// Members are being restarted to trust both.
-pub(super) const TRUSTING: &str = "trusting";
+pub(super) const ROTATION_TRUSTING: &str = "trusting";
 /// All of them do.
-pub(super) const TRUSTED: &str = "trusted";
+pub(super) const ROTATION_TRUSTED: &str = "trusted";
 /// Certificates are being issued by the new authority.
-pub(super) const ISSUING: &str = "issuing";
+pub(super) const ROTATION_ISSUING: &str = "issuing";
 /// All of them are.
-pub(super) const ISSUED: &str = "issued";
+pub(super) const ROTATION_ISSUED: &str = "issued";
 
 /// Plans the authorities: none without TLS, the user's own, or those that the apply makes; and the next step of a rotation.
-pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
+pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
     let tls = planned.get(CLUSTER.tls()).clone();
     if tls.known(TLS.enabled()) == Some(false) {
         planned.set(CLUSTER.certificate_authorities(), Value::Null);
@@ -37,11 +37,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     let now = clock::now();
     diagnostics.append(ca_checks::check_cas(prior, planned, now));
     let mut prior = prior.clone();
-    repair(&mut prior);
+    repair_damaged_pem(&mut prior);
     let before = prior.get(CLUSTER.certificate_authorities());
     if before.is_null() {
         let first = |given: &Value| match given {
-            Value::String(certificate) => steady(normalize_whitespace(certificate).into(), Value::Null),
+            Value::String(certificate) => ca_without_rotation(normalize_whitespace(certificate).into(), Value::Null),
             _ => Value::Unknown,
         };
         let authorities = CA_FIELDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
@@ -49,15 +49,15 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
-    let ended = |kind| has_ended(before.get(kind), now);
+    let ended = |kind| has_expired(before.get(kind), now);
     let rotation = match prior.known(CLUSTER.rotation()) {
         // Members reject its certificates already, so there is nothing to wait for.
-        Some(TRUSTING)
+        Some(ROTATION_TRUSTING)
             if CA_FIELDS
                 .iter()
-                .any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) =>
+                .any(|(kind, _)| ended(*kind) && !has_no_next_ca(before.get(kind))) =>
         {
-            Some(TRUSTED)
+            Some(ROTATION_TRUSTED)
         }
         rotation => rotation,
     };
@@ -66,16 +66,16 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         let before = before.get(kind);
         let after = match rotation {
             None => {
-                let after = begin(
+                let after = begin_rotation_if_needed(
                     before,
                     prior.get(CLUSTER.tls()).get(attribute),
                     tls.get(attribute),
                     asked,
                 );
-                if ended(kind) { at_once(after) } else { after }
+                if ended(kind) { rotate_in_one_step(after) } else { after }
             }
-            Some(TRUSTED) => issue(before),
-            Some(ISSUED) => steady(
+            Some(ROTATION_TRUSTED) => promote_next_ca(before),
+            Some(ROTATION_ISSUED) => ca_without_rotation(
                 before.get(AUTHORITY.certificate()).clone(),
                 before.get(AUTHORITY.private_key()).clone(),
             ),
@@ -83,24 +83,24 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         };
         (kind, after)
     });
-    let begins = || authorities.iter().any(|(_, after)| !is_steady(after));
+    let begins = || authorities.iter().any(|(_, after)| !has_no_next_ca(after));
     let restarts_all = authorities
         .iter()
         .any(|(kind, after)| ended(*kind) && after != before.get(kind));
     let given = CA_FIELDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
     let rotation = match rotation {
         None if given => Value::Unknown,
-        None if begins() => TRUSTING.into(),
-        None | Some(ISSUED) => Value::Null,
-        Some(TRUSTED) => ISSUING.into(),
+        None if begins() => ROTATION_TRUSTING.into(),
+        None | Some(ROTATION_ISSUED) => Value::Null,
+        Some(ROTATION_TRUSTED) => ROTATION_ISSUING.into(),
         Some(other) => other.into(),
     };
     if restarts_all {
-        diagnostics.push(Warning::AllRestarted.into());
+        diagnostics.push(Warning::AllMembersRestartAtOnce.into());
     }
     let step = match rotation.as_str() {
-        Some(step) => Some(if step == ISSUING { 2 } else { 1 }),
-        None => (prior.known(CLUSTER.rotation()) == Some(ISSUED)).then_some(3),
+        Some(step) => Some(if step == ROTATION_ISSUING { 2 } else { 1 }),
+        None => (prior.known(CLUSTER.rotation()) == Some(ROTATION_ISSUED)).then_some(3),
     };
     diagnostics.extend(step.map(|step| Warning::CaRotationInProgress { step }.into()));
     planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
@@ -109,7 +109,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
 
 /// A state may have U+FFFD where the files of its authorities had carriage returns. No member can read such a certificate, so a rotation to it has
 /// not reached its second step.
-pub(super) fn repair(state: &mut Value) {
+pub(super) fn repair_damaged_pem(state: &mut Value) {
     for (kind, _) in CA_FIELDS {
         let mut all = state.get(CLUSTER.certificate_authorities()).clone();
         let mut authority = all.get(kind).clone();
@@ -128,14 +128,14 @@ pub(super) fn repair(state: &mut Value) {
         if authority != *all.get(kind) {
             all.set(kind, authority);
             state.set(CLUSTER.certificate_authorities(), all);
-            if state.known(CLUSTER.rotation()) == Some(TRUSTED) {
-                state.set(CLUSTER.rotation(), TRUSTING);
+            if state.known(CLUSTER.rotation()) == Some(ROTATION_TRUSTED) {
+                state.set(CLUSTER.rotation(), ROTATION_TRUSTING);
             }
         }
     }
 }
 
-fn steady(certificate: Value, private_key: Value) -> Value {
+fn ca_without_rotation(certificate: Value, private_key: Value) -> Value {
     object!(AUTHORITY {
         trusted: certificate.clone(),
         certificate,
@@ -146,16 +146,16 @@ fn steady(certificate: Value, private_key: Value) -> Value {
 }
 
 /// The first step, if another authority is wanted than there is.
-fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
+fn begin_rotation_if_needed(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
     let mut after = before.clone();
     match given {
-        Value::String(certificate) if is_same(before.known(AUTHORITY.certificate()), certificate) => {}
+        Value::String(certificate) if is_same_certificate(before.known(AUTHORITY.certificate()), certificate) => {}
         Value::String(certificate) => {
             let certificate = &normalize_whitespace(certificate);
             after.set(AUTHORITY.next_certificate(), certificate.as_str());
             after.set(
                 AUTHORITY.trusted(),
-                both(before.known(AUTHORITY.certificate()).unwrap_or_default(), certificate),
+                trust_bundle(before.known(AUTHORITY.certificate()).unwrap_or_default(), certificate),
             );
         }
         // Made by the cluster and kept; also where an import found the certificate alone.
@@ -171,27 +171,27 @@ fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Va
 }
 
 /// Whether no other authority takes its place.
-fn is_steady(authority: &Value) -> bool {
+fn has_no_next_ca(authority: &Value) -> bool {
     authority.get(AUTHORITY.next_certificate()).is_null()
 }
 
-fn has_ended(authority: &Value, now: OffsetDateTime) -> bool {
+fn has_expired(authority: &Value, now: OffsetDateTime) -> bool {
     authority
         .known(AUTHORITY.certificate())
         .is_some_and(|certificate| are_all_expired(certificate, now))
 }
 
 /// All steps in one, for an authority that has ended.
-fn at_once(after: Value) -> Value {
+fn rotate_in_one_step(after: Value) -> Value {
     match after.get(AUTHORITY.next_certificate()) {
         Value::Null => after,
         Value::Unknown => Value::Unknown,
-        next => steady(next.clone(), after.get(AUTHORITY.next_private_key()).clone()),
+        next => ca_without_rotation(next.clone(), after.get(AUTHORITY.next_private_key()).clone()),
     }
 }
 
 /// Whether it is the same certificate, even if the text differs: a file may have comments or another end.
-fn is_same(before: Option<&str>, given: &str) -> bool {
+fn is_same_certificate(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
     let one = count_certificates(given) < 2;
     before.is_some_and(|before| {
@@ -201,7 +201,7 @@ fn is_same(before: Option<&str>, given: &str) -> bool {
 }
 
 /// The second step.
-fn issue(before: &Value) -> Value {
+fn promote_next_ca(before: &Value) -> Value {
     let mut after = before.clone();
     if !before.get(AUTHORITY.next_certificate()).is_null() {
         after.set(
@@ -219,7 +219,7 @@ fn issue(before: &Value) -> Value {
 }
 
 /// The text stays the same from the first step to the last one: etcd would have to be restarted for another.
-fn both(before: &str, after: &str) -> String {
+fn trust_bundle(before: &str, after: &str) -> String {
     format!("{}\n{}\n", before.trim_end(), after.trim_end())
 }
 
@@ -227,12 +227,12 @@ fn both(before: &str, after: &str) -> String {
 ///
 /// # Errors
 /// If there is no randomness, or a certificate can't be read.
-pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
+pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
     if planned.get(CLUSTER.certificate_authorities()).is_null() {
         return Ok(());
     }
-    let peer = completed(planned, CA_FIELDS[0], CaPurpose::Peers, name)?;
-    let client = completed(planned, CA_FIELDS[1], CaPurpose::Clients, name)?;
+    let peer = generate_ca_if_unknown(planned, CA_FIELDS[0], CaPurpose::Peers, name)?;
+    let client = generate_ca_if_unknown(planned, CA_FIELDS[1], CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
     let value = |authority: &CaModel| to_value(authority).map_err(|error| error.to_string());
     let authorities = object!(AUTHORITIES {
@@ -241,12 +241,12 @@ pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), St
     });
     planned.set(CLUSTER.certificate_authorities(), authorities);
     if planned.get(CLUSTER.rotation()).is_unknown() {
-        planned.set(CLUSTER.rotation(), rotates.then_some(TRUSTING));
+        planned.set(CLUSTER.rotation(), rotates.then_some(ROTATION_TRUSTING));
     }
     Ok(())
 }
 
-fn completed(
+fn generate_ca_if_unknown(
     planned: &Value,
     (kind, attribute): (Field<CaModel>, Field<String>),
     purpose: CaPurpose,
@@ -278,7 +278,7 @@ fn completed(
         return Ok(CaModel { trusted, ..known });
     }
     Ok(CaModel {
-        trusted: Some(both(&known.certificate, &next)),
+        trusted: Some(trust_bundle(&known.certificate, &next)),
         next_certificate: Some(next),
         next_private_key,
         ..known
@@ -289,36 +289,36 @@ fn completed(
 mod tests {
     use super::*;
 
-    fn made(name: &str) -> Value {
-        steady(format!("{name} certificate").into(), format!("{name} key").into())
+    fn fake_ca(name: &str) -> Value {
+        ca_without_rotation(format!("{name} certificate").into(), format!("{name} key").into())
     }
 
-    fn state(rotation: Value, trigger: &str) -> Value {
+    fn state_with_rotation(rotation: Value, trigger: &str) -> Value {
         Value::object([
             ("tls", Value::object([("ca_rotation", trigger.into())])),
             (
                 "certificate_authorities",
-                Value::object([("peer", made("p")), ("client", made("c"))]),
+                Value::object([("peer", fake_ca("p")), ("client", fake_ca("c"))]),
             ),
             ("rotation", rotation),
         ])
     }
 
-    fn plan(prior: &Value, trigger: &str) -> Value {
+    fn plan_with_trigger(prior: &Value, trigger: &str) -> Value {
         let mut planned = prior.clone();
         planned.set("tls", Value::object([("ca_rotation", trigger.into())]));
-        refine(prior, &mut planned, &mut Diagnostics::new());
+        plan_cas(prior, &mut planned, &mut Diagnostics::new());
         planned
     }
 
     #[test]
-    fn three_steps_and_nothing_more() {
+    fn a_rotation_takes_exactly_three_steps() {
         let name = ClusterName::parse("main").unwrap();
-        let before = state(Value::Null, "1");
-        assert_eq!(plan(&before, "1"), before, "nothing without being asked");
-        let mut first = plan(&before, "2");
-        assert_eq!(first.get("rotation").as_str(), Some(TRUSTING));
-        complete(&mut first, &name).unwrap();
+        let before = state_with_rotation(Value::Null, "1");
+        assert_eq!(plan_with_trigger(&before, "1"), before, "nothing without being asked");
+        let mut first = plan_with_trigger(&before, "2");
+        assert_eq!(first.get("rotation").as_str(), Some(ROTATION_TRUSTING));
+        generate_unknown_cas(&mut first, &name).unwrap();
         let peer = ["certificate_authorities", "peer"];
         assert_eq!(first.at_path(&peer).get("certificate").as_str(), Some("p certificate"));
         let next = first
@@ -329,11 +329,15 @@ mod tests {
             .to_owned();
         let trusted = first.at_path(&peer).get("trusted").as_str().unwrap().to_owned();
         assert!(trusted.starts_with("p certificate") && trusted.contains(next.trim()));
-        assert_eq!(plan(&first, "2"), first, "not before every server trusts both");
+        assert_eq!(
+            plan_with_trigger(&first, "2"),
+            first,
+            "not before every server trusts both"
+        );
 
-        first.set("rotation", TRUSTED);
-        let mut second = plan(&first, "2");
-        assert_eq!(second.get("rotation").as_str(), Some(ISSUING));
+        first.set("rotation", ROTATION_TRUSTED);
+        let mut second = plan_with_trigger(&first, "2");
+        assert_eq!(second.get("rotation").as_str(), Some(ROTATION_ISSUING));
         assert_eq!(second.at_path(&peer).get("certificate").as_str(), Some(next.as_str()));
         assert_eq!(
             second.at_path(&peer).get("trusted").as_str(),
@@ -349,26 +353,26 @@ mod tests {
                 .contains("PRIVATE KEY")
         );
 
-        second.set("rotation", ISSUED);
+        second.set("rotation", ROTATION_ISSUED);
         let mut said = Diagnostics::new();
-        refine(&second, &mut second.clone(), &mut said);
+        plan_cas(&second, &mut second.clone(), &mut said);
         assert!(said.iter().any(|one| one.detail.starts_with("Step 3 of 3")), "{said:?}");
-        let third = plan(&second, "2");
+        let third = plan_with_trigger(&second, "2");
         assert!(third.get("rotation").is_null());
         assert_eq!(third.at_path(&peer).get("trusted").as_str(), Some(next.as_str()));
-        assert_eq!(plan(&third, "2"), third);
+        assert_eq!(plan_with_trigger(&third, "2"), third);
     }
 
     #[test]
     fn a_user_provided_ca_is_rotated_without_the_other_ca() {
-        let before = state(Value::Null, "1");
+        let before = state_with_rotation(Value::Null, "1");
         let mut planned = before.clone();
         planned.set(
             "tls",
             Value::object([("ca_rotation", "1".into()), ("client_ca_certificate", "mine".into())]),
         );
-        refine(&before, &mut planned, &mut Diagnostics::new());
-        assert_eq!(planned.get("rotation").as_str(), Some(TRUSTING));
+        plan_cas(&before, &mut planned, &mut Diagnostics::new());
+        assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_TRUSTING));
         let authorities = planned.get("certificate_authorities");
         assert_eq!(
             authorities.at_path(&["client", "next_certificate"]).as_str(),

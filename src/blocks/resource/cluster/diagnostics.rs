@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use super::preflight;
 use super::refusals::ClusterRefusal;
-use super::restoring::unusable;
+use super::restore::unusable_snapshot_error;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
@@ -29,7 +29,7 @@ use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
-/// The diagnostics of a change. For the servers that leave, see [`left`].
+/// The diagnostics of a change. For the servers that leave, see [`cleanup_diagnostics`].
 pub(super) fn reconcile_diagnostics(
     change: &ClusterBackend<'_>,
     done: &ClusterOutcome<BootstrapSnapshot>,
@@ -41,10 +41,10 @@ pub(super) fn reconcile_diagnostics(
             .collect();
     match &done.error {
         None | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::OldMembersNotRemoved(_)) => {}
-        Some(ReconcileClusterError::SnapshotUnusable(message)) => diagnostics.push(unusable(message)),
+        Some(ReconcileClusterError::SnapshotUnusable(message)) => diagnostics.push(unusable_snapshot_error(message)),
         Some(ReconcileClusterError::WrongServerLocations(wrong)) => {
             diagnostics.push(match other_cluster_tokens(wrong) {
-                Some(tokens) => left_by_previous_cluster(change.topology.cluster_name(), &tokens),
+                Some(tokens) => other_cluster_files_error(change.topology.cluster_name(), &tokens),
                 None => server_location::copied_machines_error(
                     cluster,
                     wrong,
@@ -66,7 +66,7 @@ pub(super) fn reconcile_diagnostics(
             }));
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
-            diagnostics.append(refusals(
+            diagnostics.append(bootstrap_errors(
                 change.topology.cluster_name(),
                 &change.cluster.servers,
                 reasons,
@@ -87,16 +87,16 @@ pub(super) fn reconcile_diagnostics(
         let text = format!(
             "The snapshot could not be copied to the server: {message}. The cluster was not restored. Correct the cause, and apply again."
         );
-        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
+        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_path(name)));
     }
     diagnostics.extend(
         done.unreachable_servers
             .iter()
-            .map(|(name, failure)| unwritten(name, failure)),
+            .map(|(name, failure)| server_not_written_warning(name, failure)),
     );
     for (name, ServerFailure { message, .. }) in &done.failed_writes {
         let text = format!("The peer addresses could not be written to the server: {message}");
-        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
+        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_path(name)));
     }
     diagnostics
 }
@@ -106,17 +106,17 @@ fn cleanup_command(cluster: &ClusterName) -> String {
     command.unwrap_or_default()
 }
 
-fn at(server: &str) -> Path {
+fn server_path(server: &str) -> Path {
     CLUSTER.servers().entry_path(server)
 }
 
-fn unwritten(name: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
+fn server_not_written_warning(server: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost has run, or it has not.
-    let in_doubt = matches!(cause, FailureCause::ConnectionLost);
+    let may_have_been_written = matches!(cause, FailureCause::ConnectionLost);
     Warning::ServerNotWritten {
-        name,
-        in_doubt,
-        why: message,
+        server,
+        may_have_been_written,
+        reason: message,
     }
     .into()
 }
@@ -131,7 +131,7 @@ fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<LocationError>>) -> Option<
 }
 
 /// One error for machines that are to come into a cluster, and have what another one of its name has left there.
-fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
+fn other_cluster_files_error(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
     let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (server, token) in tokens {
         let _ = writeln!(
@@ -151,7 +151,7 @@ fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> D
 }
 
 /// One error for the whole decision, with all servers that prevent it.
-fn refusals(
+fn bootstrap_errors(
     cluster: &ClusterName,
     servers: &BTreeMap<String, ServerModel>,
     reasons: &BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>,
@@ -251,47 +251,57 @@ fn server_removal_error(
 }
 
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
-pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String, CleanupOutcome)>) -> Diagnostics {
-    let said = left.into_iter().map(|(name, left)| match left {
-        CleanupOutcome::Ran(found) => cleanup_report_diagnostics(name, found),
-        CleanupOutcome::Unreachable(why) => Diagnostic::from(Warning::ServerNotCleanedUp { cluster, name, why }).into(),
-        CleanupOutcome::Failed(why) => {
-            let summary = format!("Server {name} could not be cleaned up");
-            Diagnostic::error(summary, why.as_str()).at(at(name)).into()
+pub(super) fn cleanup_diagnostics<'a>(
+    cluster: &str,
+    left: impl IntoIterator<Item = &'a (String, CleanupOutcome)>,
+) -> Diagnostics {
+    let said = left.into_iter().map(|(server, left)| match left {
+        CleanupOutcome::Ran(found) => cleanup_report_diagnostics(server, found),
+        CleanupOutcome::Unreachable(reason) => Diagnostic::from(Warning::ServerNotCleanedUp {
+            cluster,
+            server,
+            reason,
+        })
+        .into(),
+        CleanupOutcome::Failed(reason) => {
+            let summary = format!("Server {server} could not be cleaned up");
+            Diagnostic::error(summary, reason.as_str())
+                .at(server_path(server))
+                .into()
         }
-        CleanupOutcome::Skipped(why) => untouched(name, why).into(),
+        CleanupOutcome::Skipped(reason) => cleanup_skipped_error(server, reason).into(),
     });
     let mut diagnostics = Diagnostics::new();
     said.for_each(|said| diagnostics.append(said));
     diagnostics
 }
 
-fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Diagnostics {
+fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mounted = mounts::blocking_mounts_message(name, &cleared.blocking_mounts, "This step changed nothing there.");
+    let mounted = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "This step changed nothing there.");
     if cleared.member_is_running {
-        diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
+        diagnostics.push(ClusterRefusal::ServerStillInUse { server }.into());
     } else if let Some(directory) = &cleared.retained_data_dir {
-        diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
+        diagnostics.push(ClusterRefusal::ServerStillHoldsData { server, directory }.into());
     } else if let Some(detail) = mounted {
-        let error = Diagnostic::error(format!("Server {name} could not be cleaned up"), detail);
-        diagnostics.push(mounts::with_mounts_code(error.at(at(name))));
+        let error = Diagnostic::error(format!("Server {server} could not be cleaned up"), detail);
+        diagnostics.push(mounts::with_mounts_code(error.at(server_path(server))));
     } else if let Some(point) = &cleared.missing_mount {
-        diagnostics.push(mounts::unmounted_disk_error(name, point).at(at(name)));
+        diagnostics.push(mounts::unmounted_disk_error(server, point).at(server_path(server)));
     }
     if let Some(token) = &cleared.other_cluster_token {
-        diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());
+        diagnostics.push(Warning::ServerOfAnotherCluster { server, token }.into());
     }
     if let Some(member) = &cleared.other_member_name {
-        diagnostics.push(Warning::ServerOfAnotherMember { name, member }.into());
+        diagnostics.push(Warning::ServerOfAnotherMember { server, member }.into());
     }
     if let Some(directory) = &cleared.kept_data_dir {
-        diagnostics.push(Warning::DataKept { name, directory }.into());
+        diagnostics.push(Warning::DataKept { server, directory }.into());
     }
     diagnostics
 }
 
-fn untouched(name: &str, why: &CleanupSkipReason) -> Diagnostic {
+fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
     let detail = format!(
         "The leftover files of a member on the server were not touched: {why}. Server {name} stays in the state. Apply again."
     );

@@ -9,7 +9,7 @@ use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
 /// The servers that a client in this network reaches, or one outside of all, each with its address.
-fn reached<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'t Server, Address)> {
+fn reachable_servers<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'t Server, Address)> {
     let address = |server: &'t Server| match network == Some(&server.network) {
         true => Some((server, server.private_address.into())),
         false => Some((server, server.public_address.clone().filter(|_| !server.outbound_only)?)),
@@ -18,8 +18,8 @@ fn reached<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'
 }
 
 /// Only those in the networks `near`, if every quorum includes one of them.
-fn urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
-    let mut servers = reached(topology, network);
+fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
+    let mut servers = reachable_servers(topology, network);
     let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
     let kept = servers.iter().filter(|(server, _)| is_near(server)).count();
     if is_in_every_quorum(kept, topology.servers().len()) {
@@ -33,7 +33,7 @@ fn urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> V
 }
 
 /// A hosts file has no place for an address that is a name.
-fn hosts(topology: &Topology, network: Option<&NetworkName>) -> Value {
+fn hosts_file_lines(topology: &Topology, network: Option<&NetworkName>) -> Value {
     let line = |(server, address): (&Server, Address)| {
         Some(format!(
             "{} {}\n",
@@ -41,41 +41,42 @@ fn hosts(topology: &Topology, network: Option<&NetworkName>) -> Value {
             topology.domain().stable_name(&server.name)
         ))
     };
-    reached(topology, network)
+    reachable_servers(topology, network)
         .into_iter()
         .filter_map(line)
         .collect::<String>()
         .into()
 }
 
-fn by_network(topology: &Topology, of: impl Fn(Option<&NetworkName>) -> Value) -> BTreeMap<String, Value> {
+fn value_per_network(topology: &Topology, of: impl Fn(Option<&NetworkName>) -> Value) -> BTreeMap<String, Value> {
     let networks = topology.servers().values().map(|server| &server.network);
     networks
         .map(|network| (network.to_string(), of(Some(network))))
         .collect()
 }
 
-fn value(topology: &Topology) -> Value {
+fn endpoints_value(topology: &Topology) -> Value {
     object!(ENDPOINTS {
-        public: urls(topology, None, &[]),
-        by_network: by_network(topology, |network| urls(topology, network, &[])),
-        hosts: hosts(topology, None),
-        hosts_by_network: by_network(topology, |network| hosts(topology, network))
+        public: client_urls(topology, None, &[]),
+        by_network: value_per_network(topology, |network| client_urls(topology, network, &[])),
+        hosts: hosts_file_lines(topology, None),
+        hosts_by_network: value_per_network(topology, |network| hosts_file_lines(topology, network))
     })
 }
 
 /// Sets both attributes. They are unknown while the topology is.
-pub(super) fn set(block: &mut Value, topology: Option<&Topology>) {
+pub(super) fn set_endpoint_attributes(block: &mut Value, topology: Option<&Topology>) {
     let networks = block.get(CLUSTER.leader_networks());
     let near = topology.filter(|_| networks.is_wholly_known()).map(|topology| {
-        let urls = |network: Option<&NetworkName>| urls(topology, network, networks.as_list().unwrap_or_default());
+        let urls =
+            |network: Option<&NetworkName>| client_urls(topology, network, networks.as_list().unwrap_or_default());
         object!(NEAR_ENDPOINTS {
             public: urls(None),
-            by_network: by_network(topology, urls)
+            by_network: value_per_network(topology, urls)
         })
     });
     block.set(CLUSTER.near_endpoints(), near.unwrap_or(Value::Unknown));
-    block.set(CLUSTER.endpoints(), topology.map_or(Value::Unknown, value));
+    block.set(CLUSTER.endpoints(), topology.map_or(Value::Unknown, endpoints_value));
 }
 
 #[cfg(test)]
@@ -102,7 +103,8 @@ mod tests {
         ];
         let cluster = Value::object([("name", "main".into()), ("servers", Value::object(servers))]);
         let mut said = Diagnostics::new();
-        let endpoints = value(&topology(&cluster, &Path::root(), &mut said).unwrap_or_else(|| panic!("{said:?}")));
+        let endpoints =
+            endpoints_value(&topology(&cluster, &Path::root(), &mut said).unwrap_or_else(|| panic!("{said:?}")));
         let texts = |list: &Value| {
             list.as_list()
                 .unwrap()

@@ -5,7 +5,7 @@ use crate::core::topology::{NetworkName, Topology};
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
-pub(super) fn value(topology: &Topology) -> Value {
+pub(super) fn attribute_value(topology: &Topology) -> Value {
     let domains = topology.failure_domains();
     let number = |count: usize| Value::from(i64::try_from(count).unwrap_or(i64::MAX));
     let networks = |names: &[NetworkName]| Value::List(names.iter().map(|name| name.as_str().into()).collect());

@@ -16,7 +16,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-pub(super) fn identity() -> Vec<Attribute> {
+pub(super) fn identity_attributes() -> Vec<Attribute> {
     vec![
         IDENTITY.name().attribute(),
         IDENTITY.servers().attribute(),
@@ -34,7 +34,7 @@ pub(super) fn identity_from_state(state: &Value) -> Value {
 }
 
 impl ClusterResource {
-    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+    pub(super) async fn import_cluster(&self, request: &ImportRequest) -> ImportResponse {
         self.read_state_from_servers(request).await.into()
     }
 
@@ -49,18 +49,18 @@ impl ClusterResource {
             return Err(diagnostics);
         };
         state.set(CLUSTER.id(), given.cluster_name.as_str());
-        state.set(CLUSTER.members(), plan::members(&topology));
-        let foreign = given.adopted_from.is_some();
+        state.set(CLUSTER.members(), plan::members_attribute(&topology));
+        let is_adopted = given.adopted_from.is_some();
         // A running cluster was founded, wherever its data is. For the rest, the read that follows looks at the servers.
         state.set(
             CLUSTER.founding(),
-            if foreign { BOOTSTRAPPED.into() } else { Value::Null },
+            if is_adopted { BOOTSTRAPPED.into() } else { Value::Null },
         );
         let keys = self.connections.ca_keys(&given.cluster_name);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
             let cluster = given.cluster_name.as_str();
-            diagnostics.push(Warning::CaKeysUnknown { cluster, foreign }.into());
+            diagnostics.push(Warning::CaKeysUnknown { cluster, is_adopted }.into());
         }
         Ok((state, diagnostics))
     }
@@ -71,19 +71,21 @@ fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
     let names = sorted_union(&found.members, |member| &member.lost_certificate_names);
     let options = sorted_union(&found.members, |member| &member.dropped_options);
     let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
-    let lines = differing_options(&found.members);
+    let lines = differing_option_lines(&found.members);
     let warnings = [
         (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer { lines }),
-        (!names.is_empty()).then_some(Warning::NamesLost { names }),
+        (!names.is_empty()).then_some(Warning::CertificateNamesLost { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         found
             .has_unsupported_client_urls
-            .then(|| Warning::AdvertisedUrlsChange { urls: urls.collect() }),
+            .then(|| Warning::AdvertisedUrlsChange {
+                current_urls: urls.collect(),
+            }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
 
-fn differing_options(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
+fn differing_option_lines(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let options: BTreeSet<&String> = members
         .values()
         .flat_map(|member| member.extra_options.keys())

@@ -1,27 +1,27 @@
 //! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file and, when it is new, leaves a
 //! founding permit on each.
 
-mod advertising;
+mod advertise_to_clients;
 mod bootstrap_status;
 mod cas;
-mod checks;
 mod diagnostics;
 mod endpoints;
 mod failure_domains;
 mod import;
-mod measured;
-mod older;
-mod plain_ports;
+mod measurements;
+mod outdated_state;
+mod plaintext_ports;
 pub mod plan;
+mod plan_steps;
 mod preflight;
-mod recovering;
+mod recovery;
 mod refresh;
 pub(crate) mod refusals;
-pub mod renaming;
-mod restoring;
-mod revoked;
-mod rolling_back;
-mod rotation;
+pub mod renamed_servers;
+mod restore;
+mod revocation;
+mod rollback;
+mod rotation_progress;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -67,10 +67,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{ConversionError, Value, from_value};
-use bootstrap_status::before;
-use recovering::Source;
+use bootstrap_status::decode_prior_state;
+use recovery::RecoverySource;
 
-const CREATE: Duration = Duration::from_secs(60);
+const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct ClusterResource {
     connections: Arc<Connections>,
@@ -83,11 +83,11 @@ impl ClusterResource {
     }
 
     /// Makes the new cluster of a recovery or a rollback. Returns the revision that it has at least, and puts its first server into `state`.
-    async fn recover(
+    async fn recover_or_roll_back(
         &self,
         (before, private_state): (&PriorCluster, &ClusterPrivateState),
-        recovery: &recovering::Planned,
-        (target, state): (rolling_back::Target<'_>, &mut Value),
+        recovery: &recovery::PlannedRecovery,
+        (target, state): (rollback::NewCluster<'_>, &mut Value),
         connect_timeout: Duration,
     ) -> (i64, Diagnostics) {
         // The authorities are there still, and the members let in whom they let in before.
@@ -99,10 +99,13 @@ impl ClusterResource {
             connect_timeout,
             revision_was_not_bumped: std::sync::OnceLock::new(),
         };
-        let at_least = target.known_revision.saturating_add(REVISION_BUMP);
+        let at_least = target.old_cluster_revision.saturating_add(REVISION_BUMP);
         match &recovery.source {
-            Source::Survivor(survivor) => (at_least, recovering::run(&old, recovery, survivor).await),
-            Source::Snapshot(file) => match rolling_back::run(&old, recovery, file, &target).await {
+            RecoverySource::Survivor(survivor) => (
+                at_least,
+                recovery::recover_from_survivor(&old, recovery, survivor).await,
+            ),
+            RecoverySource::Snapshot(file) => match rollback::run_rollback(&old, recovery, file, &target).await {
                 (Some(record), diagnostics) => {
                     state.set(CLUSTER.founders(), vec![Value::from(record.first_server.as_str())]);
                     (record.new_revision(), diagnostics)
@@ -113,7 +116,7 @@ impl ClusterResource {
     }
 
     /// A create or an update. Refused before anything was written, it leaves the state as it was.
-    async fn carry_out(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
         let ApplyRequest {
             prior,
             planned,
@@ -127,29 +130,29 @@ impl ClusterResource {
         };
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
-        let (Ok(mut cluster), Some(topology)) = (to_model(&planned), topology) else {
+        let (Ok(mut cluster), Some(topology)) = (decode_without_cas(&planned), topology) else {
             let text = "A value of the cluster is still unknown during the apply.";
             diagnostics.push(Diagnostic::error("The plan of the cluster can't be read", text));
             return refused(diagnostics);
         };
-        let recovery = recovering::pending_recovery(&prior, &planned);
-        let mut state = match complete(planned, &mut cluster) {
+        let recovery = recovery::pending_recovery(&prior, &planned);
+        let mut state = match generate_token_and_cas(planned, &mut cluster) {
             Ok(state) => state,
             Err(diagnostic) => {
                 diagnostics.push(diagnostic);
                 return refused(diagnostics);
             }
         };
-        diagnostics.append(revoked::in_use(&self.connections, &cluster).await);
+        diagnostics.append(revocation::check_revoked_not_in_use(&self.connections, &cluster).await);
         if diagnostics.has_errors() {
             return refused(diagnostics);
         }
-        state.set(CLUSTER.members(), plan::members(&topology));
-        endpoints::set(&mut state, Some(&topology));
-        state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
+        state.set(CLUSTER.members(), plan::members_attribute(&topology));
+        endpoints::set_endpoint_attributes(&mut state, Some(&topology));
+        state.set(CLUSTER.failure_domains(), failure_domains::attribute_value(&topology));
         state.set(CLUSTER.links(), links::links_attribute_value(&topology));
         let fresh = servers_needing_preflight(&prior, &state).unwrap_or_default();
-        let before = match before(&prior) {
+        let before = match decode_prior_state(&prior) {
             Ok(before) => before,
             Err(unreadable) => {
                 diagnostics.append(unreadable);
@@ -197,15 +200,15 @@ impl ClusterResource {
                 }
             }
             if !diagnostics.has_errors() {
-                let target = rolling_back::Target {
+                let target = rollback::NewCluster {
                     cluster: &cluster,
                     topology: &topology,
-                    known_revision: raised_revision
-                        .or_else(|| restoring::revision(&prior))
+                    old_cluster_revision: raised_revision
+                        .or_else(|| restore::initial_revision(&prior))
                         .unwrap_or_default(),
                 };
                 let (revision, of_recovery) = self
-                    .recover((before, &known), recovery, (target, &mut state), connect_timeout)
+                    .recover_or_roll_back((before, &known), recovery, (target, &mut state), connect_timeout)
                     .await;
                 raised_revision = Some(revision);
                 diagnostics.append(of_recovery);
@@ -235,7 +238,7 @@ impl ClusterResource {
         }
         if !established.wrote_to_servers {
             if let Some(recovery) = &recovery {
-                diagnostics.push(recovering::is_made(&cluster.name, recovery, false));
+                diagnostics.push(recovery::recovery_done_warning(&cluster.name, recovery, false));
             }
             return refused(diagnostics);
         }
@@ -243,14 +246,18 @@ impl ClusterResource {
             .close_removed_servers_links(&servers_still_in_cluster(&established.cleanup_outcomes))
             .await;
         let found = &established.preflight_measurements;
-        diagnostics.append(measured::complete(&mut state, &prior, found, &topology, &config));
-        measured::remember(&self.connections, &state);
-        if let Some(longest) = measured::longest_round_trip(&state) {
+        diagnostics.append(measurements::write_preflight_results(
+            &mut state, &prior, found, &topology, &config,
+        ));
+        measurements::record_in_session(&self.connections, &state);
+        if let Some(longest) = measurements::longest_round_trip(&state) {
             session.measurements.record_max_round_trip(longest);
         }
         if state.get(CLUSTER.restored()).is_unknown() {
             let restored = established.bootstrap_snapshot.as_ref();
-            let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.snapshot_info()));
+            let restored = restored.map_or(Value::Null, |snapshot| {
+                restore::restored_value(snapshot.snapshot_info())
+            });
             state.set(CLUSTER.restored(), restored);
         }
         if state.get(CLUSTER.founders()).is_unknown() {
@@ -267,12 +274,20 @@ impl ClusterResource {
             state.set(CLUSTER.founding(), if founded { BOOTSTRAPPED } else { PERMITS_ISSUED });
         }
         // The user has declared the lost servers gone, and needs no command to clear them.
-        let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(name));
+        let is_lost = |name: &String| {
+            recovery
+                .as_ref()
+                .is_some_and(|recovery| recovery.lost_servers.contains(name))
+        };
         let left = established.cleanup_outcomes.iter();
         let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, CleanupOutcome::Unreachable(_))));
-        diagnostics.append(diagnostics::left(&cluster.name, left));
+        diagnostics.append(diagnostics::cleanup_diagnostics(&cluster.name, left));
         if let Some(recovery) = &recovery {
-            diagnostics.push(recovering::is_made(&cluster.name, recovery, !diagnostics.has_errors()));
+            diagnostics.push(recovery::recovery_done_warning(
+                &cluster.name,
+                recovery,
+                !diagnostics.has_errors(),
+            ));
         }
         if !prior.is_null() {
             let failed = established.failed_writes.keys().cloned().collect();
@@ -288,7 +303,7 @@ impl ClusterResource {
             ClusterPrivateState::with_unwritten_servers(established.unreachable_servers.into_keys().collect());
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.raised_revision =
-            raised_revision.or_else(|| restoring::revision(if prior.is_null() { &state } else { &prior }));
+            raised_revision.or_else(|| restore::initial_revision(if prior.is_null() { &state } else { &prior }));
         let has_left = |name: &String| state.get(CLUSTER.servers()).entry(name).is_null();
         let once_there = known
             .removed_servers
@@ -305,20 +320,20 @@ impl ClusterResource {
 }
 
 /// The plan with everything that only the create can know.
-fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
+fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
     if cluster.token.is_none() {
         cluster.token = Some(random_hex_token()?);
     }
     planned.set(CLUSTER.token(), cluster.token());
-    restoring::complete(&mut planned);
+    restore::record_empty_bootstrap_time(&mut planned);
     let failed = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());
     let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
-    cas::complete(&mut planned, &name).map_err(|error| failed(&error))?;
+    cas::generate_unknown_cas(&mut planned, &name).map_err(|error| failed(&error))?;
     Ok(planned)
 }
 
 /// The cluster without its authorities: nothing on the servers depends on them here.
-fn to_model(block: &Value) -> Result<ClusterModel, ConversionError> {
+fn decode_without_cas(block: &Value) -> Result<ClusterModel, ConversionError> {
     let mut block = block.unknown_as_null();
     block.set(CLUSTER.certificate_authorities(), Value::Null);
     from_value(&block)
@@ -335,11 +350,11 @@ impl Resource for ClusterResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(plan::upgrade(state))
+        Ok(plan::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity()
+        import::identity_attributes()
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -347,16 +362,16 @@ impl Resource for ClusterResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        self.take_over(&request).await
+        self.import_cluster(&request).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics);
-        diagnostics.extend(plan::timing(config));
+        diagnostics.extend(plan::validate_timing(config));
 
-        diagnostics.extend(recovering::validate(config));
-        diagnostics.append(revoked::validate(config));
+        diagnostics.extend(recovery::validate(config));
+        diagnostics.append(revocation::validate(config));
         diagnostics
     }
 
@@ -374,11 +389,11 @@ impl Resource for ClusterResource {
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
-        cas::repair(&mut request.state);
+        cas::repair_damaged_pem(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
         let mut private = ClusterPrivateState::decode(&request.private);
-        let state = match (to_model(&request.state), topology) {
+        let state = match (decode_without_cas(&request.state), topology) {
             (Ok(cluster), Some(topology)) => {
                 let (state, warnings) = self.refresh(&cluster, &topology, request.state, &mut private).await;
                 diagnostics.append(warnings);
@@ -401,15 +416,15 @@ impl Resource for ClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.planned);
         cluster_destroy_notes::record_created(&request.planned);
-        self.carry_out(request, within).await
+        self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), CREATE);
-        self.carry_out(request, within).await
+        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -424,7 +439,7 @@ impl Resource for ClusterResource {
         rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
-        if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {
+        if let (Ok(cluster), Some(topology)) = (decode_without_cas(&request.prior), topology) {
             let before = PriorCluster {
                 cluster,
                 topology,
@@ -437,7 +452,7 @@ impl Resource for ClusterResource {
             };
             let servers = before.cluster.servers.keys().cloned().collect();
             let left = clean_up_all_servers(&previous, &servers).await;
-            diagnostics.append(diagnostics::left(&before.cluster.name, &left));
+            diagnostics.append(diagnostics::cleanup_diagnostics(&before.cluster.name, &left));
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use super::{advertising, cas, failure_domains, measured, recovering};
+use super::{advertise_to_clients, cas, failure_domains, measurements, recovery};
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
 use crate::config::model::cluster as model;
 use crate::config::model::renamed_servers::renames_a_machine;
@@ -22,15 +22,15 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// The computed `members` for a topology: each server's view.
-pub fn members(topology: &Topology) -> Value {
+pub fn members_attribute(topology: &Topology) -> Value {
     let members = topology
         .servers()
         .keys()
-        .map(|server| (server.to_string(), member(topology, server)));
+        .map(|server| (server.to_string(), server_view_value(topology, server)));
     Value::Map(members.collect())
 }
 
-fn member(topology: &Topology, server: &ServerName) -> Value {
+fn server_view_value(topology: &Topology, server: &ServerName) -> Value {
     let view = topology.peer_address_view(server).ok();
     let addresses = view.iter().flat_map(|view| &view.addresses);
     object!(VIEW {
@@ -40,19 +40,19 @@ fn member(topology: &Topology, server: &ServerName) -> Value {
             .clone()
             .map(|(name, address)| (name.to_string(), address.to_string().into()))
             .collect::<BTreeMap<String, Value>>(),
-        peers: peers(addresses),
+        peers: format_peer_addresses(addresses),
         initial_cluster: view.map(|view| view.initial_cluster)
     })
 }
 
 /// The addresses that a server uses for others, in one line: a plan has as many lines as the cluster has servers.
-pub fn peers(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> String {
+pub fn format_peer_addresses(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> String {
     let each = addresses.into_iter().map(|(name, address)| format!("{name} {address}"));
     each.collect::<Vec<_>>().join(", ")
 }
 
 /// State of schema version 0 has only `addresses`, and no `peers`.
-pub fn upgrade(mut state: Json) -> Json {
+pub fn upgrade_v0_state(mut state: Json) -> Json {
     let members = state.get_mut("members").and_then(Json::as_object_mut);
     for member in members.into_iter().flat_map(|members| members.values_mut()) {
         let Some(addresses) = member.get("addresses").and_then(Json::as_object) else {
@@ -62,13 +62,18 @@ pub fn upgrade(mut state: Json) -> Json {
             .iter()
             .map(|(name, address)| (name.as_str(), address.as_str().unwrap_or_default()))
             .collect();
-        member["peers"] = peers(sorted).into();
+        member["peers"] = format_peer_addresses(sorted).into();
     }
     state
 }
 
 /// Refines the plan of a cluster. `founded` is whether it is known to be founded.
-pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option<bool>) -> (Value, Diagnostics) {
+pub fn plan_attributes(
+    prior: &Value,
+    mut planned: Value,
+    config: &Value,
+    founded: Option<bool>,
+) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if planned.get(CLUSTER.domain()).is_unknown() {
         let name = planned
@@ -81,9 +86,14 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     let name = planned.get(CLUSTER.name()).clone();
     planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
-    planned.set(CLUSTER.members(), topology.as_ref().map_or(Value::Unknown, members));
-    super::endpoints::set(&mut planned, topology.as_ref());
-    let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
+    planned.set(
+        CLUSTER.members(),
+        topology.as_ref().map_or(Value::Unknown, members_attribute),
+    );
+    super::endpoints::set_endpoint_attributes(&mut planned, topology.as_ref());
+    let domains = topology
+        .as_ref()
+        .map_or(Value::Unknown, failure_domains::attribute_value);
     planned.set(CLUSTER.failure_domains(), domains);
     planned.set(
         CLUSTER.links(),
@@ -106,17 +116,22 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     }
     let tls = planned.get(CLUSTER.tls());
     if tls != prior.get(CLUSTER.tls()) && tls.as_map().is_some_and(|all| all.values().all(Value::is_null)) {
-        diagnostics.push(Warning::TlsSetsNothing.into());
+        diagnostics.push(Warning::TlsBlockEmpty.into());
     }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(Warning::WithoutTls.into());
-        diagnostics.extend(super::plain_ports::warning(prior, &planned));
+        diagnostics.extend(super::plaintext_ports::opened_ports_warning(prior, &planned));
     }
-    diagnostics.extend(advertising::refine(prior, &mut planned, config, topology.as_ref()));
-    cas::refine(prior, &mut planned, &mut diagnostics);
+    diagnostics.extend(advertise_to_clients::plan(
+        prior,
+        &mut planned,
+        config,
+        topology.as_ref(),
+    ));
+    cas::plan_cas(prior, &mut planned, &mut diagnostics);
     plan_bootstrap_attributes(prior, &mut planned, founded, &mut diagnostics);
-    measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
-    if let Some(diagnostic) = timing(config) {
+    measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
+    if let Some(diagnostic) = validate_timing(config) {
         diagnostics.push(diagnostic);
     }
     (planned, diagnostics)
@@ -137,7 +152,7 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
         planned.set(CLUSTER.founding(), PERMITS_ISSUED);
         return;
     }
-    let before = prior
+    let old_servers = prior
         .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
     let after = planned
@@ -146,15 +161,21 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
     // If in doubt, treat the cluster as founded.
     if founded != Some(false) {
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
-        if let (Some(before), Some(after)) = (&before, &after)
-            && !before.iter().any(|name| after.contains(name))
-            && !recovering::pending_recovery(prior, planned).is_some_and(|recovery| recovery.rolls_back())
+        if let (Some(old_servers), Some(after)) = (&old_servers, &after)
+            && !old_servers.iter().any(|name| after.contains(name))
+            && !recovery::pending_recovery(prior, planned).is_some_and(|recovery| recovery.is_rollback())
         {
-            let renames = renames_a_machine(prior, planned);
-            diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());
+            let renames_machines = renames_a_machine(prior, planned);
+            diagnostics.push(
+                ClusterRefusal::ClusterAllServersChanged {
+                    old_servers,
+                    renames_machines,
+                }
+                .into(),
+            );
         }
     }
-    if founded != Some(true) && before != after {
+    if founded != Some(true) && old_servers != after {
         // Whether it was founded by now, and permits are issued for others, only its servers know.
         planned.set(CLUSTER.founders(), Value::Unknown);
         planned.set(CLUSTER.founding(), Value::Unknown);
@@ -178,7 +199,7 @@ pub fn leave_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, founded
     let before = prior.known(CLUSTER.founding());
     if founded == Some(true)
         && before.is_some_and(|before| before != BOOTSTRAPPED)
-        && super::bootstrap_status::is_at_stake(prior, planned)
+        && super::bootstrap_status::plan_depends_on_bootstrap(prior, planned)
     {
         planned.set(CLUSTER.founding(), Value::Unknown);
     }
@@ -191,7 +212,7 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
     // A recovery takes another token.
-    let recovers = recovering::pending_recovery(prior, planned).is_some();
+    let recovers = recovery::pending_recovery(prior, planned).is_some();
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
         .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
@@ -200,15 +221,15 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
     if tls(prior) != tls(planned) {
         attributes.push(CLUSTER.tls().enabled().untyped());
     }
-    let refuse = |path: Field| {
-        let before = prior.get(path).as_str();
-        Diagnostic::from(ClusterRefusal::ClusterIdentityChanged { path, before })
+    let refuse = |attribute: Field| {
+        let old_value = prior.get(attribute).as_str();
+        Diagnostic::from(ClusterRefusal::ClusterIdentityChanged { attribute, old_value })
     };
     attributes.into_iter().map(refuse).collect()
 }
 
 /// etcd refuses to start with an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
-pub fn timing(config: &Value) -> Option<Diagnostic> {
+pub fn validate_timing(config: &Value) -> Option<Diagnostic> {
     let longest = i64::from(timing::MAX_ELECTION_TIMEOUT_MS);
     let beats = i64::from(timing::MIN_HEARTBEATS_PER_ELECTION);
     // Where one is left open it follows the other, as far as etcd starts with it.
@@ -219,10 +240,13 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
         (Value::Null, Value::Null) => return None,
         // Terraform's numbers may be fractions, or larger than any that is counted here.
         (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
-            return Some(invalid_milliseconds(CLUSTER.heartbeat_interval(), longest / beats));
+            return Some(invalid_milliseconds_error(
+                CLUSTER.heartbeat_interval(),
+                longest / beats,
+            ));
         }
         (_, Value::Number(_)) if config.known(CLUSTER.election_timeout()).is_none() => {
-            return Some(invalid_milliseconds(CLUSTER.election_timeout(), longest));
+            return Some(invalid_milliseconds_error(CLUSTER.election_timeout(), longest));
         }
         (Value::Null, election) => ((election.as_i64()? / beats).max(1), election.as_i64()?),
         (heartbeat, Value::Null) => (heartbeat.as_i64()?, longest),
@@ -257,14 +281,14 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(problem.0))
 }
 
-fn invalid_milliseconds(attribute: Field<i64>, longest: i64) -> Diagnostic {
+fn invalid_milliseconds_error(attribute: Field<i64>, longest: i64) -> Diagnostic {
     let text = format!("The value has to be a whole number of ms, at most {longest}.");
     Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }
 
 /// The changed attributes that need a new cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
 /// Another token is a recovery's to give.
-pub(super) fn another_cluster(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
+pub(super) fn paths_requiring_replacement(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
     let enabled = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let mut paths = Vec::new();
     if prior.is_null() {
@@ -284,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_servers_at_once_are_refused() {
+    fn replacing_all_servers_at_once_is_refused() {
         let cluster = |servers: &[&str]| {
             let servers = servers.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
             Value::object([("servers", Value::Map(servers)), ("founding", BOOTSTRAPPED.into())])
@@ -342,19 +366,24 @@ mod tests {
     }
 
     #[test]
-    fn timings_that_etcd_refuses_are_named() {
+    fn timings_that_etcd_rejects_are_errors() {
         let config = |heartbeat: i64, election: i64| {
             Value::object([
                 ("heartbeat_interval", heartbeat.into()),
                 ("election_timeout", election.into()),
             ])
         };
-        assert!(timing(&config(100, 1000)).is_none());
+        assert!(validate_timing(&config(100, 1000)).is_none());
         assert_eq!(
-            timing(&config(300, 1000)).unwrap().path,
+            validate_timing(&config(300, 1000)).unwrap().path,
             Some(Path::from_attribute("election_timeout"))
         );
-        assert!(timing(&config(100, 60_000)).unwrap().detail.contains("at most 50000"));
-        assert!(timing(&config(0, 1000)).unwrap().detail.contains("too short"));
+        assert!(
+            validate_timing(&config(100, 60_000))
+                .unwrap()
+                .detail
+                .contains("at most 50000")
+        );
+        assert!(validate_timing(&config(0, 1000)).unwrap().detail.contains("too short"));
     }
 }

@@ -12,26 +12,33 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 pub(super) fn diagnostics(cluster: &str, verdict: &PreflightReport) -> Diagnostics {
     if verdict.has_errors() {
         let summary = format!("The servers of cluster {cluster} are not ready");
-        let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
+        let error = Diagnostic::error(summary, error_detail(verdict)).at(CLUSTER.servers());
         // The warnings are about a cluster that works, and the next apply repeats them.
         return error
             .with_default_code(Some(ReconcileClusterError::PreflightFailed.into()))
             .into();
     }
     let mut diagnostics = Diagnostics::new();
-    let lines: Vec<String> = verdict
+    let messages: Vec<String> = verdict
         .messages(Severity::Warning)
         .map(|warning| format!("{warning}."))
         .collect();
-    if !lines.is_empty() {
+    if !messages.is_empty() {
         // One for all: Terraform shows only the first of several with the same summary.
-        let codes = codes(verdict, Severity::Warning);
-        diagnostics.push(Warning::Preflight { cluster, lines, codes }.into());
+        let codes = codes_sentence(verdict, Severity::Warning);
+        diagnostics.push(
+            Warning::PreflightFindings {
+                cluster,
+                messages,
+                codes,
+            }
+            .into(),
+        );
     }
     diagnostics
 }
 
-fn explain(verdict: &PreflightReport) -> String {
+fn error_detail(verdict: &PreflightReport) -> String {
     let mut text = String::from("This step changed nothing on any server.\n");
     let pairs = table(verdict);
     if verdict.codes(Severity::Error) == [MTU_CODE].into() {
@@ -53,12 +60,12 @@ fn explain(verdict: &PreflightReport) -> String {
     for refusal in verdict.messages(Severity::Error) {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
-    let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
+    let _ = write!(text, "\n{}\n", codes_sentence(verdict, Severity::Error));
     text.push_str("\nIf a check is wrong about your servers, switch it off in the cluster's attribute `preflight`.");
     text
 }
 
-fn codes(verdict: &PreflightReport, severity: Severity) -> String {
+fn codes_sentence(verdict: &PreflightReport, severity: Severity) -> String {
     format!("Codes: {}.", Vec::from_iter(verdict.codes(severity)).join(", "))
 }
 
@@ -70,7 +77,7 @@ mod tests {
     };
 
     #[test]
-    fn the_error_is_a_table_and_words() {
+    fn the_error_has_a_table_of_pairs_and_sentences() {
         let pair = DialedPair {
             from: "a1".to_owned(),
             to: "b1".to_owned(),
@@ -91,6 +98,6 @@ mod tests {
             pairs: vec![pair],
             ..PreflightMeasurements::default()
         };
-        insta::assert_snapshot!(explain(&evaluate_checks(&findings)));
+        insta::assert_snapshot!(error_detail(&evaluate_checks(&findings)));
     }
 }

@@ -68,7 +68,7 @@ impl ClusterResource {
         for (name, outcome) in &observed {
             match outcome {
                 Ok(observation) => {
-                    let mut peers = plan::peers(&observation.peer_addresses);
+                    let mut peers = plan::format_peer_addresses(&observation.peer_addresses);
                     for warning in links::drift_warnings(
                         name,
                         &observation.stopped_connectivity_units,
@@ -106,16 +106,16 @@ impl ClusterResource {
         {
             return (state, error.into());
         }
-        let wanted = plan::members(topology);
+        let wanted = plan::members_attribute(topology);
         for (name, member) in &mut members {
             member.set(VIEW.addresses(), wanted.entry(name).get(VIEW.addresses()).clone());
         }
         state.set(CLUSTER.members(), members);
-        endpoints::set(&mut state, Some(topology));
-        measured::set_majority_round_trips(&mut state, topology);
-        state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
+        endpoints::set_endpoint_attributes(&mut state, Some(topology));
+        measurements::set_majority_round_trips(&mut state, topology);
+        state.set(CLUSTER.failure_domains(), failure_domains::attribute_value(topology));
         state.set(CLUSTER.links(), links::links_attribute_value(topology));
-        measured::remember(&self.connections, &state);
+        measurements::record_in_session(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, seen)| {
             let is_own = |seen: &ServerObservation| {
                 !seen.adoption_is_unfinished && seen.contents.cluster_token.as_deref() == Some(cluster.token())
@@ -166,7 +166,7 @@ impl ClusterResource {
         if !awaits_adoption {
             diagnostics.append(of_new_machines);
         }
-        rotation::refresh(&self.connections, cluster, &mut state).await;
+        rotation_progress::advance_rotation(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }
 }

@@ -10,72 +10,72 @@ use crate::plugin::field::Field;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ClusterRefusal<'a> {
     ClusterAllServersChanged {
-        before: &'a [String],
-        renames: bool,
+        old_servers: &'a [String],
+        renames_machines: bool,
     },
     ClusterIdentityChanged {
-        path: Field,
-        before: Option<&'a str>,
+        attribute: Field,
+        old_value: Option<&'a str>,
     },
     ClusterRestoreChanged,
     ClusterTokenReused,
     ElectionTimeoutTooShort {
-        chosen: i64,
+        configured_ms: i64,
     },
     /// `is_found`: the import found that kind, and the configuration does not set it.
     AdvertisedPublicWithoutTls {
         is_from_import: bool,
     },
     #[strum(serialize = "certificate-in-use")]
-    CertificateInUse {
+    RevokedCertificateInUse {
         cluster: &'a str,
         server: &'a str,
         file: &'a str,
         serial: Serial,
     },
     ServerStillInUse {
-        name: &'a str,
+        server: &'a str,
     },
     ServerStillHoldsData {
-        name: &'a str,
+        server: &'a str,
         directory: &'a str,
     },
     #[strum(serialize = "recovery-survivor-missing")]
-    RecoverySurvivorMissing {
+    RecoverySurvivorNotInServers {
         survivor: &'a str,
     },
     #[strum(serialize = "recovery-lost-server-stays")]
-    RecoveryLostServerStays {
-        name: &'a str,
+    RecoveryLostServerInServers {
+        server: &'a str,
     },
     RecoveryLossNotAccepted {
         survivor: &'a str,
-        phrase: &'a str,
+        required_phrase: &'a str,
     },
     #[strum(serialize = "recovery-no-cluster")]
-    RecoveryNoCluster,
+    RecoveryOfNewCluster,
     RecoveryUnknownServer {
-        name: &'a str,
+        server: &'a str,
     },
     #[strum(serialize = "recovery-leaving-server-unnamed")]
-    RecoveryLeavingServerUnnamed {
-        name: &'a str,
+    RecoveryRemovedServerNotLost {
+        server: &'a str,
     },
     RecoverySameToken,
     RecoveryNeedsOneSource,
     RollbackLossNotAccepted {
-        phrase: &'a str,
+        required_phrase: &'a str,
     },
     #[strum(serialize = "rollback-unknown")]
-    RollbackUnknown,
+    RollbackValuesUnknown,
 }
 
 impl From<ClusterRefusal<'_>> for Diagnostic {
     fn from(refusal: ClusterRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            ClusterRefusal::ClusterAllServersChanged { before, renames } => {
-                let way = if renames {
+            ClusterRefusal::ClusterAllServersChanged { old_servers, renames_machines } => {
+                let way = if renames_machines {
                     "This plan renames machines that stay. Rename one server in each apply, while the other servers keep their names. If the cluster \
                      has only one server, add a second server first."
                 } else {
@@ -84,18 +84,18 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "The plan removes all current servers of the cluster: {}. No member would be left to pass the data to the new members, so the \
                      cluster would be lost. This step changed nothing. {way}",
-                    before.join(", ")
+                    old_servers.join(", ")
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
             }
-            ClusterRefusal::ClusterIdentityChanged { path, before } => {
-                let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
+            ClusterRefusal::ClusterIdentityChanged { attribute, old_value: old_servers } => {
+                let old_servers = old_servers.map_or_else(String::new, |old_servers| format!(" ({old_servers:?})"));
                 let detail = format!(
-                    "The configuration changes {path}, but the members of the cluster are running and hold data. A different {path} would make it a \
-                     different, empty cluster. This step changed nothing. Set {path} back to its previous value{before}. To run a second cluster, add another \
+                    "The configuration changes {attribute}, but the members of the cluster are running and hold data. A different {attribute} would make it a \
+                     different, empty cluster. This step changed nothing. Set {attribute} back to its previous value{old_servers}. To run a second cluster, add another \
                      etcd_cluster, with its own name, servers and ports."
                 );
-                Diagnostic::error("The identity of a running cluster can't be changed", detail).at(path)
+                Diagnostic::error("The identity of a running cluster can't be changed", detail).at(attribute)
             }
             ClusterRefusal::ClusterRestoreChanged => {
                 let summary = "`restore` can't be changed after the bootstrap has begun";
@@ -117,10 +117,10 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 Diagnostic::error("Members without TLS can't advertise public addresses", detail)
                     .at(CLUSTER.advertise_to_clients())
             }
-            ClusterRefusal::ElectionTimeoutTooShort { chosen } => {
+            ClusterRefusal::ElectionTimeoutTooShort { configured_ms } => {
                 let detail = format!(
-                    "election_timeout is in milliseconds. With {chosen} ms, the members would keep no leader, and the cluster would lose its quorum. This \
-                     step changed nothing. For {chosen} seconds, write {chosen}000."
+                    "election_timeout is in milliseconds. With {configured_ms} ms, the members would keep no leader, and the cluster would lose its quorum. This \
+                     step changed nothing. For {configured_ms} seconds, write {configured_ms}000."
                 );
                 Diagnostic::error("The election timeout is too short", detail).at(CLUSTER.election_timeout())
             }
@@ -130,7 +130,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     changed nothing. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
             }
-            ClusterRefusal::CertificateInUse {
+            ClusterRefusal::RevokedCertificateInUse {
                 cluster,
                 server,
                 file,
@@ -144,7 +144,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
-            ClusterRefusal::ServerStillInUse { name } => {
+            ClusterRefusal::ServerStillInUse { server: name } => {
                 let detail = format!(
                     "This run tried to remove server {name} from the cluster, but the server's member has not left. The member on server {name} is running \
                      and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {name} in `servers`, \
@@ -155,7 +155,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
             }
-            ClusterRefusal::ServerStillHoldsData { name, directory } => {
+            ClusterRefusal::ServerStillHoldsData { server: name, directory } => {
                 let detail = format!(
                     "{directory} on server {name} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
                      or is in no Terraform state. Put server {name} back into `servers` with an etcd_member on it, and apply. Remove the server \
@@ -164,59 +164,59 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let summary = format!("Server {name} still holds data of the cluster");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
             }
-            ClusterRefusal::RecoverySurvivorMissing { survivor } => {
+            ClusterRefusal::RecoverySurvivorNotInServers { survivor } => {
                 let detail = format!(
                     "The survivor {survivor:?} has to be one of `servers`, because the recovered cluster keeps its data. Correct \
                     `recovery.survivor`, or add the server to `servers`."
                 );
-                unrecoverable(detail).at(CLUSTER.recovery().survivor())
+                invalid_recovery_error(detail).at(CLUSTER.recovery().survivor())
             }
-            ClusterRefusal::RecoveryLostServerStays { name } => {
+            ClusterRefusal::RecoveryLostServerInServers { server: name } => {
                 let detail = format!(
                     "{name:?} is listed in `recovery.lost`, but is also in `servers`. If the cluster is still to be recovered, remove the server \
                      from `servers`, together with its `etcd_server` and `etcd_member`. If the cluster has been recovered already, remove `recovery` \
                      from the configuration."
                 );
-                unrecoverable(detail).at(CLUSTER.recovery().lost())
+                invalid_recovery_error(detail).at(CLUSTER.recovery().lost())
             }
-            ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase } => {
+            ClusterRefusal::RecoveryLossNotAccepted { survivor, required_phrase } => {
                 let detail = format!(
                     "The recovery creates a new cluster from the data on {survivor}. Writes that never reached {survivor} are permanently lost, and \
-                     no member of the old cluster can rejoin. To confirm this, write: accept_data_loss = {phrase:?}"
+                     no member of the old cluster can rejoin. To confirm this, write: accept_data_loss = {required_phrase:?}"
                 );
-                unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
+                invalid_recovery_error(detail).at(CLUSTER.recovery().accept_data_loss())
             }
-            ClusterRefusal::RecoveryNeedsOneSource => unrecoverable(
+            ClusterRefusal::RecoveryNeedsOneSource => invalid_recovery_error(
                 "Set either `survivor`, to recover from a member's data, or `snapshot_file`, to roll back to a snapshot.",
             )
             .at(CLUSTER.recovery()),
-            ClusterRefusal::RollbackLossNotAccepted { phrase } => {
+            ClusterRefusal::RollbackLossNotAccepted { required_phrase } => {
                 let detail = format!(
                     "A rollback stops all members, even healthy ones, and creates a new cluster from the snapshot. All writes since the snapshot are \
-                     lost. To confirm this, write: accept_data_loss = {phrase:?}"
+                     lost. To confirm this, write: accept_data_loss = {required_phrase:?}"
                 );
-                unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
+                invalid_recovery_error(detail).at(CLUSTER.recovery().accept_data_loss())
             }
-            ClusterRefusal::RollbackUnknown => unrecoverable(
+            ClusterRefusal::RollbackValuesUnknown => invalid_recovery_error(
                 "A rollback has to show its snapshot in the plan, but a value of `recovery`, or the provider's `s3` or `age_identity`, is known only \
                  after the apply. Write the values out, or first apply what they depend on.",
             )
             .at(CLUSTER.recovery().snapshot_file()),
-            ClusterRefusal::RecoveryNoCluster => {
+            ClusterRefusal::RecoveryOfNewCluster => {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
                     snapshot, use `restore`.";
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
             }
-            ClusterRefusal::RecoveryUnknownServer { name } => unrecoverable(format!(
+            ClusterRefusal::RecoveryUnknownServer { server: name } => invalid_recovery_error(format!(
                 "{name:?} was not a server of the cluster. Correct the name in `recovery`."
             ))
             .at(CLUSTER.recovery().survivor()),
-            ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
+            ClusterRefusal::RecoveryRemovedServerNotLost { server: name } => {
                 let detail = format!(
                     "{name:?} is removed from `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
                      `lost`. Otherwise keep it in `servers`, and remove it in a later apply."
                 );
-                unrecoverable(detail).at(CLUSTER.recovery().lost())
+                invalid_recovery_error(detail).at(CLUSTER.recovery().lost())
             }
             ClusterRefusal::RecoverySameToken => {
                 let detail = "The configuration has a `recovery` block, but `token` is still the token of the old cluster. The recovered cluster needs \
@@ -228,6 +228,6 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
     }
 }
 
-fn unrecoverable(detail: impl Into<String>) -> Diagnostic {
+fn invalid_recovery_error(detail: impl Into<String>) -> Diagnostic {
     Diagnostic::error("Invalid `recovery` block", detail)
 }

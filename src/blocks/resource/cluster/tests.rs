@@ -3,7 +3,7 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::cas::{ISSUING, TRUSTING, refine};
+use super::cas::{ROTATION_ISSUING, ROTATION_TRUSTING, plan_cas};
 use crate::config::model::ca_checks::{check_ca_private_key, check_cas};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::config::schema::member::MEMBER;
@@ -11,13 +11,13 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// An authority, what it is signed by, and when it ends.
-struct Made {
+struct TestCertificate {
     pem: String,
     key: KeyPair,
     params: CertificateParams,
 }
 
-fn made(name: &str, by: Option<&Made>, ca: bool, days: i64) -> Made {
+fn generate_certificate(name: &str, by: Option<&TestCertificate>, ca: bool, days: i64) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -30,18 +30,18 @@ fn made(name: &str, by: Option<&Made>, ca: bool, days: i64) -> Made {
         None => params.self_signed(&key),
         Some(by) => params.signed_by(&key, &Issuer::from_params(&by.params, &by.key)),
     };
-    Made {
+    TestCertificate {
         pem: signed.unwrap().pem(),
         key,
         params,
     }
 }
 
-fn root(name: &str) -> Made {
-    made(name, None, true, 3650)
+fn generate_root_ca(name: &str) -> TestCertificate {
+    generate_certificate(name, None, true, 3650)
 }
 
-fn given(peer: &str, client: &str) -> Value {
+fn cluster_with_own_cas(peer: &str, client: &str) -> Value {
     let tls = [
         ("peer_ca_certificate", peer.into()),
         ("client_ca_certificate", client.into()),
@@ -61,30 +61,30 @@ fn ca_check_messages(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
 
 #[test]
 fn two_unrelated_cas_are_accepted() {
-    let (one, other) = (root("one"), root("other"));
+    let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
     assert_eq!(
-        ca_check_messages(&Value::Null, &given(&one.pem, &other.pem)),
+        ca_check_messages(&Value::Null, &cluster_with_own_cas(&one.pem, &other.pem)),
         (vec![], false)
     );
     // Two intermediate ones of one root, without the root: each is trusted as it is, and no more.
     let (peers, clients) = (
-        made("peers", Some(&one), true, 900),
-        made("clients", Some(&one), true, 900),
+        generate_certificate("peers", Some(&one), true, 900),
+        generate_certificate("clients", Some(&one), true, 900),
     );
     assert_eq!(
-        ca_check_messages(&Value::Null, &given(&peers.pem, &clients.pem)),
+        ca_check_messages(&Value::Null, &cluster_with_own_cas(&peers.pem, &clients.pem)),
         (vec![], false)
     );
 }
 
 #[test]
 fn peer_and_client_cas_with_a_common_issuer_are_refused() {
-    let one = root("one");
+    let one = generate_root_ca("one");
     let (peers, clients) = (
-        made("peers", Some(&one), true, 900),
-        made("clients", Some(&one), true, 900),
+        generate_certificate("peers", Some(&one), true, 900),
+        generate_certificate("clients", Some(&one), true, 900),
     );
-    let chain = |first: &Made| format!("{}{}", first.pem, one.pem);
+    let chain = |first: &TestCertificate| format!("{}{}", first.pem, one.pem);
     for (peer, client, word) in [
         (one.pem.clone(), one.pem.clone(), "CN=one is in both"),
         (
@@ -108,7 +108,7 @@ fn peer_and_client_cas_with_a_common_issuer_are_refused() {
             "the client CA CN=one signed the peer CA CN=peers",
         ),
     ] {
-        let planned = given(&peer, &client);
+        let planned = cluster_with_own_cas(&peer, &client);
         let (texts, refused) = ca_check_messages(&Value::Null, &planned);
         assert!(
             refused && texts.len() == 1 && texts[0].contains(word),
@@ -121,40 +121,47 @@ fn peer_and_client_cas_with_a_common_issuer_are_refused() {
 }
 
 #[test]
-fn an_issuer_that_the_plan_does_not_see_is_named() {
-    let (one, other) = (root("one"), root("other"));
-    let between = made("between", Some(&one), true, 900);
-    let clients = made("clients", Some(&between), true, 900);
-    let (texts, refused) = ca_check_messages(&Value::Null, &given(&one.pem, &clients.pem));
+fn an_issuer_that_is_missing_from_the_chain_is_reported() {
+    let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
+    let between = generate_certificate("between", Some(&one), true, 900);
+    let clients = generate_certificate("clients", Some(&between), true, 900);
+    let (texts, refused) = ca_check_messages(&Value::Null, &cluster_with_own_cas(&one.pem, &clients.pem));
     assert!(!refused && texts.len() == 1, "{texts:?}");
     assert!(texts[0].contains("CN=between signed CN=clients"), "{texts:?}");
     // Its whole chain leads to another root.
     let chain = format!("{}{}{}", clients.pem, between.pem, one.pem);
     assert_eq!(
-        ca_check_messages(&Value::Null, &given(&other.pem, &chain)),
+        ca_check_messages(&Value::Null, &cluster_with_own_cas(&other.pem, &chain)),
         (vec![], false)
     );
     // An authority for peers that can sign no others.
-    let mut last = root("last");
+    let mut last = generate_root_ca("last");
     last.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let last = last.params.self_signed(&last.key).unwrap().pem();
     assert_eq!(
-        ca_check_messages(&Value::Null, &given(&last, &clients.pem)),
+        ca_check_messages(&Value::Null, &cluster_with_own_cas(&last, &clients.pem)),
         (vec![], false)
     );
 }
 
 #[test]
 fn an_invalid_or_expiring_ca_is_reported() {
-    let good = root("good");
+    let good = generate_root_ca("good");
     for (pem, word, refused) in [
-        (made("leaf", None, false, 900).pem, "not a CA certificate", true),
+        (
+            generate_certificate("leaf", None, false, 900).pem,
+            "not a CA certificate",
+            true,
+        ),
         ("-----BEGIN X-----".to_owned(), "not a certificate in PEM form", true),
         (String::new(), "not a certificate in PEM form", true),
-        (made("old", None, true, -1).pem, "expired at", true),
-        (made("soon", None, true, 20).pem, "expires at", false),
+        (generate_certificate("old", None, true, -1).pem, "expired at", true),
+        (generate_certificate("soon", None, true, 20).pem, "expires at", false),
     ] {
-        for planned in [given(&pem, &good.pem), given(&good.pem, &pem)] {
+        for planned in [
+            cluster_with_own_cas(&pem, &good.pem),
+            cluster_with_own_cas(&good.pem, &pem),
+        ] {
             let (texts, is_refused) = ca_check_messages(&Value::Null, &planned);
             assert!(texts.len() == 1 && texts[0].contains(word), "{word}: {texts:?}");
             assert_eq!(is_refused, refused, "{word}");
@@ -162,7 +169,12 @@ fn an_invalid_or_expiring_ca_is_reported() {
     }
     // One that the cluster made.
     let made_by_cluster = |days| {
-        let kind = |name| Value::object([("certificate", made(name, None, true, days).pem.as_str().into())]);
+        let kind = |name| {
+            Value::object([(
+                "certificate",
+                generate_certificate(name, None, true, days).pem.as_str().into(),
+            )])
+        };
         Value::object([(
             "certificate_authorities",
             Value::object([("peer", kind("p")), ("client", kind("c"))]),
@@ -183,8 +195,12 @@ fn an_invalid_or_expiring_ca_is_reported() {
 
 #[test]
 fn an_expired_ca_is_replaced_in_one_step() {
-    let (old, good, next) = (made("old", None, true, -1), root("good"), root("next"));
-    let kind = |now: &Made, next: Value| {
+    let (old, good, next) = (
+        generate_certificate("old", None, true, -1),
+        generate_root_ca("good"),
+        generate_root_ca("next"),
+    );
+    let kind = |now: &TestCertificate, next: Value| {
         let pem = || now.pem.as_str().into();
         Value::object([("certificate", pem()), ("trusted", pem()), ("next_certificate", next)])
     };
@@ -200,7 +216,7 @@ fn an_expired_ca_is_replaced_in_one_step() {
     let plan = |prior: &Value, tls: Value| {
         let (mut planned, mut said) = (prior.clone(), Diagnostics::new());
         planned.set("tls", tls);
-        refine(prior, &mut planned, &mut said);
+        plan_cas(prior, &mut planned, &mut said);
         assert!(!said.has_errors());
         assert!(
             said.iter()
@@ -210,8 +226,12 @@ fn an_expired_ca_is_replaced_in_one_step() {
     };
     let peer = |planned: &Value, name: &str| planned.at_path(&["certificate_authorities", "peer", name]).clone();
 
-    let mine = state(given(&old.pem, &good.pem), kind(&old, Value::Null), Value::Null);
-    let planned = plan(&mine, given(&next.pem, &good.pem).get("tls").clone());
+    let mine = state(
+        cluster_with_own_cas(&old.pem, &good.pem),
+        kind(&old, Value::Null),
+        Value::Null,
+    );
+    let planned = plan(&mine, cluster_with_own_cas(&next.pem, &good.pem).get("tls").clone());
     assert_eq!(peer(&planned, "trusted"), next.pem.as_str().into());
     assert!(planned.get("rotation").is_null());
 
@@ -221,15 +241,19 @@ fn an_expired_ca_is_replaced_in_one_step() {
     assert!(planned.at_path(&["certificate_authorities", "peer"]).is_unknown());
 
     // It ended while members were restarted to trust both.
-    let midway = state(Value::Null, kind(&old, next.pem.as_str().into()), TRUSTING.into());
+    let midway = state(
+        Value::Null,
+        kind(&old, next.pem.as_str().into()),
+        ROTATION_TRUSTING.into(),
+    );
     let planned = plan(&midway, Value::Null);
     assert_eq!(peer(&planned, "certificate"), next.pem.as_str().into());
-    assert_eq!(planned.get("rotation").as_str(), Some(ISSUING));
+    assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_ISSUING));
 }
 
 #[test]
-fn a_key_that_does_not_fit_is_refused() {
-    let (one, other) = (root("one"), root("other"));
+fn a_key_that_does_not_match_its_ca_is_refused() {
+    let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
     let cluster = |next: Value| {
         let peer = [("certificate", one.pem.as_str().into()), ("next_certificate", next)];
         let authorities = Value::object([("peer", Value::object(peer))]);
@@ -269,26 +293,30 @@ fn a_key_that_does_not_fit_is_refused() {
 
 #[test]
 fn the_client_ca_is_refused_as_the_new_peer_ca() {
-    let (peers, clients, new) = (root("peers"), root("clients"), root("new"));
-    let mut prior = given(&peers.pem, &clients.pem);
-    let authority = |made: &Made| Value::object([("certificate", made.pem.as_str().into())]);
+    let (peers, clients, new) = (
+        generate_root_ca("peers"),
+        generate_root_ca("clients"),
+        generate_root_ca("new"),
+    );
+    let mut prior = cluster_with_own_cas(&peers.pem, &clients.pem);
+    let authority = |made: &TestCertificate| Value::object([("certificate", made.pem.as_str().into())]);
     prior.set(
         "certificate_authorities",
         Value::object([("peer", authority(&peers)), ("client", authority(&clients))]),
     );
-    let (texts, refused) = ca_check_messages(&prior, &given(&clients.pem, &new.pem));
+    let (texts, refused) = ca_check_messages(&prior, &cluster_with_own_cas(&clients.pem, &new.pem));
     assert!(
         refused && texts[0].contains("CN=clients is a CA of this cluster already"),
         "{texts:?}"
     );
-    assert!(ca_check_messages(&prior, &given(&new.pem, &peers.pem)).1);
+    assert!(ca_check_messages(&prior, &cluster_with_own_cas(&new.pem, &peers.pem)).1);
     assert_eq!(
-        ca_check_messages(&prior, &given(&new.pem, &clients.pem)),
+        ca_check_messages(&prior, &cluster_with_own_cas(&new.pem, &clients.pem)),
         (vec![], false)
     );
 }
 
-fn stored(planned: &Value) -> Value {
+fn sanitized_state(planned: &Value) -> Value {
     let mut state = planned.clone();
     crate::plugin::text::sanitize_computed(&super::schema::schema().attributes, &mut state);
     state
@@ -296,12 +324,12 @@ fn stored(planned: &Value) -> Value {
 
 #[test]
 fn differently_saved_ca_files_give_the_same_state() {
-    let (peers, clients) = (root("peers"), root("clients"));
+    let (peers, clients) = (generate_root_ca("peers"), generate_root_ca("clients"));
     let plan = |prior: &Value, peer: &str| {
-        let (mut planned, mut said) = (given(peer, &clients.pem), Diagnostics::new());
-        refine(prior, &mut planned, &mut said);
+        let (mut planned, mut said) = (cluster_with_own_cas(peer, &clients.pem), Diagnostics::new());
+        plan_cas(prior, &mut planned, &mut said);
         assert!(said.is_empty(), "{said:?}");
-        stored(&planned)
+        sanitized_state(&planned)
     };
     let authorities = |state: &Value| state.get("certificate_authorities").clone();
     let clean = plan(&Value::Null, &peers.pem);

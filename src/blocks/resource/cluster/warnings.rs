@@ -11,40 +11,40 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "revision-not-bumped")]
-    RevisionNotBumped,
+    RecoveryRevisionNotBumped,
     WithoutTls,
     #[strum(serialize = "tls-sets-nothing")]
-    TlsSetsNothing,
+    TlsBlockEmpty,
     LeaderNetworkUnknown {
         network: &'a str,
     },
     #[strum(serialize = "all-members-restart")]
-    AllRestarted,
+    AllMembersRestartAtOnce,
     #[strum(serialize = "authorities-replaced")]
     CaRotationInProgress {
         step: u8,
     },
     /// `new` is `None` while the names of the networks are unknown.
     TimingMayChange {
-        new: Option<String>,
+        new_networks: Option<String>,
     },
     ElectionTimeoutShort {
-        longest: Option<f64>,
-        chosen: i64,
-        advised: u32,
+        longest_round_trip_ms: Option<f64>,
+        configured_ms: i64,
+        advised_ms: u32,
     },
     #[strum(serialize = "restore-ignored")]
     NothingRestored {
-        is_lost: bool,
+        cluster_data_is_lost: bool,
     },
     #[strum(serialize = "preflight-warnings")]
-    Preflight {
+    PreflightFindings {
         cluster: &'a str,
-        lines: Vec<String>,
+        messages: Vec<String>,
         codes: String,
     },
     #[strum(serialize = "failed-after-recovery")]
-    Recovered {
+    RecoveredButLaterStepFailed {
         cluster: &'a str,
         source: String,
     },
@@ -52,61 +52,61 @@ pub(crate) enum Warning<'a> {
     RollbackPlanned {
         cluster: &'a str,
         file: &'a str,
-        time: String,
+        time_phrase: String,
         revision: i64,
     },
     /// The consent has the token `named`, and the state has `token`.
     #[strum(serialize = "rollback-inert")]
-    RollbackInert {
-        named: &'a str,
-        token: &'a str,
+    RollbackHasNoEffect {
+        acknowledged_token: &'a str,
+        current_token: &'a str,
     },
     ClusterRolledBack {
         cluster: &'a str,
         file: &'a str,
     },
     #[strum(serialize = "restore-not-bumped")]
-    RestoreNotBumped,
+    RestoreRevisionNotBumped,
     ClusterRecovered {
         cluster: &'a str,
         survivor: &'a str,
     },
     /// `lost` is `None` if the lost servers alone are no quorum.
     #[strum(serialize = "recovery-leaves-quorum")]
-    RecoveryLeavesQuorum {
+    OldMachinesMayFormQuorum {
         cluster: &'a str,
-        lost: Option<Vec<&'a str>>,
+        lost_servers: Option<Vec<&'a str>>,
     },
     ServerNotWritten {
-        name: &'a str,
-        in_doubt: bool,
-        why: &'a str,
+        server: &'a str,
+        may_have_been_written: bool,
+        reason: &'a str,
     },
     #[strum(serialize = "server-not-cleared")]
     ServerNotCleanedUp {
         cluster: &'a str,
-        name: &'a str,
-        why: &'a str,
+        server: &'a str,
+        reason: &'a str,
     },
     ServerOfAnotherCluster {
-        name: &'a str,
+        server: &'a str,
         token: &'a str,
     },
     ServerOfAnotherMember {
-        name: &'a str,
+        server: &'a str,
         member: &'a str,
     },
     DataKept {
-        name: &'a str,
+        server: &'a str,
         directory: &'a str,
     },
     #[strum(serialize = "authority-keys-unknown")]
     CaKeysUnknown {
         cluster: &'a str,
-        foreign: bool,
+        is_adopted: bool,
     },
     #[strum(serialize = "certificate-names-dropped")]
-    NamesLost {
+    CertificateNamesLost {
         names: Vec<&'a str>,
     },
     /// Each option with its value on each server.
@@ -115,7 +115,7 @@ pub(crate) enum Warning<'a> {
     },
     /// Each server with the address and port at which it can be reached from outside.
     #[strum(serialize = "plain-port-opens")]
-    PlainPortOpens {
+    PlaintextPortOpens {
         listeners: Vec<String>,
     },
     AdoptionOptionsDropped {
@@ -124,7 +124,7 @@ pub(crate) enum Warning<'a> {
     /// The URLs that the members advertise now.
     #[strum(serialize = "advertised-kind-changes")]
     AdvertisedUrlsChange {
-        urls: Vec<&'a str>,
+        current_urls: Vec<&'a str>,
     },
     AdvertisedPrivateAcrossNetworks {
         servers: Vec<&'a str>,
@@ -135,13 +135,13 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::RevisionNotBumped => {
+            Warning::RecoveryRevisionNotBumped => {
                 let detail = "This etcd version has no `--bump-revision`. If the recovered data is behind the old cluster's, the cluster \
                     now reuses revision numbers, and a watch misses those writes without an error. Restart every client that watches, such as \
                     Kubernetes' API servers and controllers.";
                 Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
             }
-            Warning::TlsSetsNothing => {
+            Warning::TlsBlockEmpty => {
                 let detail = "`tls` becomes an object in which nothing is set, so it revokes and rotates nothing. Terraform drops an unknown name in a \
                     nested attribute: check the spelling, as in `revoked` and `ca_rotation`. If you meant the defaults, no action is needed.";
                 Diagnostic::warning(code, "`tls` has no setting", detail).at(CLUSTER.tls())
@@ -159,7 +159,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "A leader network has no server", detail).at(CLUSTER.leader_networks())
             }
-            Warning::AllRestarted => {
+            Warning::AllMembersRestartAtOnce => {
                 let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a rolling \
                     restart is not possible. All members are stopped and started again with their data. The cluster does not respond for a few seconds. \
                     Apply when your clients can tolerate that pause.";
@@ -181,8 +181,8 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
-            Warning::TimingMayChange { new } => {
-                let names = new.unwrap_or_else(|| "not known yet".to_owned());
+            Warning::TimingMayChange { new_networks } => {
+                let names = new_networks.unwrap_or_else(|| "not known yet".to_owned());
                 let detail = format!(
                     "The cluster gets servers in new networks ({names}). The apply measures their round trips before it changes anything. If those are \
                      longer than the current round trips, the apply raises heartbeat_interval and election_timeout, with a rolling restart. No action \
@@ -191,37 +191,45 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The timing of the members may change", detail)
             }
             Warning::ElectionTimeoutShort {
-                longest,
-                chosen,
-                advised,
+                longest_round_trip_ms,
+                configured_ms,
+                advised_ms,
             } => {
-                let measured =
-                    longest.map(|ms| format!(", and the longest round trip between two servers is {ms:.0} ms"));
+                let measured = longest_round_trip_ms
+                    .map(|ms| format!(", and the longest round trip between two servers is {ms:.0} ms"));
                 let detail = format!(
-                    "election_timeout is {chosen} milliseconds{}, so members may start needless elections, or keep no leader. Raise it to {advised}. \
+                    "election_timeout is {configured_ms} milliseconds{}, so members may start needless elections, or keep no leader. Raise it to {advised_ms}. \
                      etcd's authors recommend at least ten round trips.",
                     measured.unwrap_or_default()
                 );
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
             }
-            Warning::NothingRestored { is_lost: true } => {
+            Warning::NothingRestored {
+                cluster_data_is_lost: true,
+            } => {
                 let detail = "`restore` takes effect only when a cluster is created. If this plan updates the etcd_cluster in place, it restores \
                     nothing: plan again with `-replace=etcd_cluster.<name>`.";
                 Diagnostic::warning(code, "Only a replacement of the cluster restores the snapshot", detail)
                     .at(CLUSTER.restore())
             }
-            Warning::NothingRestored { is_lost: false } => {
+            Warning::NothingRestored {
+                cluster_data_is_lost: false,
+            } => {
                 let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
                     created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Disaster recovery\".";
                 Diagnostic::warning(code, "Nothing is restored", detail).at(CLUSTER.restore())
             }
-            Warning::Preflight { cluster, lines, codes } => {
+            Warning::PreflightFindings {
+                cluster,
+                messages,
+                codes,
+            } => {
                 let summary = format!("Preflight warnings for cluster {cluster}");
-                let detail = format!("{}\n\n{codes}", lines.join("\n\n"));
+                let detail = format!("{}\n\n{codes}", messages.join("\n\n"));
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::Recovered { cluster, source } => {
+            Warning::RecoveredButLaterStepFailed { cluster, source } => {
                 let detail = format!(
                     "The cluster was recovered from {source}. The errors of this apply come from later steps. Keep `recovery` in the \
                      configuration, correct the errors, and apply again. Keep the old machines off."
@@ -236,20 +244,23 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::RollbackPlanned {
                 cluster,
                 file,
-                time,
+                time_phrase,
                 revision,
             } => {
                 let detail = format!(
-                    "The snapshot {file} {time}, and has the revision {revision}. The apply stops all members, renames their data, and starts a new \
+                    "The snapshot {file} {time_phrase}, and has the revision {revision}. The apply stops all members, renames their data, and starts a new \
                      cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, don't apply this \
                      plan. Once an apply has stopped the members, it has to be finished."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be rolled back"), detail)
                     .at(CLUSTER.recovery())
             }
-            Warning::RollbackInert { named, token } => {
+            Warning::RollbackHasNoEffect {
+                acknowledged_token,
+                current_token,
+            } => {
                 let detail = format!(
-                    "`accept_data_loss` gives up the cluster with the token {named}, and this cluster has the token {token}. The snapshot is not \
+                    "`accept_data_loss` gives up the cluster with the token {acknowledged_token}, and this cluster has the token {current_token}. The snapshot is not \
                      read. If the rollback is done, remove `recovery`. To roll this cluster back, put its token into the sentence."
                 );
                 Diagnostic::warning(code, "`recovery` has no effect", detail).at(CLUSTER.recovery().accept_data_loss())
@@ -262,7 +273,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is rolled back"), detail).at(CLUSTER.recovery())
             }
-            Warning::RestoreNotBumped => {
+            Warning::RestoreRevisionNotBumped => {
                 let detail = "`restore` has no `bump_revision`, so the cluster reuses the revisions since the snapshot. A client that watched the old \
                     cluster, such as Kubernetes, then misses writes without an error. Set `bump_revision = 1000000000`, and check its spelling. If no \
                     such client exists, set `bump_revision = 0`.";
@@ -277,9 +288,9 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
-            Warning::RecoveryLeavesQuorum { cluster, lost } => {
-                let who = match lost {
-                    Some(lost) => format!("The lost servers {} are", lost.join(", ")),
+            Warning::OldMachinesMayFormQuorum { cluster, lost_servers } => {
+                let who = match lost_servers {
+                    Some(lost_servers) => format!("The lost servers {} are", lost_servers.join(", ")),
                     None => "If new machines have taken the names of servers, the old machines may be".to_owned(),
                 };
                 let detail = format!(
@@ -292,59 +303,70 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The old machines could form a second cluster", detail)
                     .at(CLUSTER.recovery().lost())
             }
-            Warning::ServerNotWritten { name, in_doubt, why } => {
-                let are = if in_doubt { "may be" } else { "are" };
-                let summary = format!("Server {name} was not reached");
+            Warning::ServerNotWritten {
+                server,
+                may_have_been_written,
+                reason,
+            } => {
+                let are = if may_have_been_written { "may be" } else { "are" };
+                let summary = format!("Server {server} was not reached");
                 let detail = format!(
                     "The server's /etc/hosts and its member's configuration {are} unchanged, and so {are} the peer addresses that the server uses. A \
                      later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different machine \
-                     replaces it, write that machine's addresses into the etcd_server. {why}"
+                     replaces it, write that machine's addresses into the etcd_server. {reason}"
                 );
-                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(name))
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            Warning::ServerNotCleanedUp { cluster, name, why } => {
+            Warning::ServerNotCleanedUp {
+                cluster,
+                server,
+                reason,
+            } => {
                 let layout = ClusterName::parse(cluster)
                     .ok()
-                    .and_then(|name| Layout::new(&name, None).ok());
+                    .and_then(|server| Layout::new(&server, None).ok());
                 let command = layout
                     .map(|layout| manual_cleanup::cleanup_command(&layout))
                     .unwrap_or_default();
                 let detail = format!(
                     "The server could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any SSH links remain there: \
-                     {why}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \
+                     {reason}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \
                      member there, as root. If there is no such warning, run:\n\n  {command}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
+                Diagnostic::warning(code, format!("Server {server} was not cleaned up"), detail)
             }
-            Warning::ServerOfAnotherCluster { name, token } => {
+            Warning::ServerOfAnotherCluster {
+                server,
+                token: current_token,
+            } => {
                 let detail = format!(
-                    "The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
-                        touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
+                    "The server belongs to a different cluster with the same name, whose token is {current_token:?}. The files of that cluster were not \
+                        touched. No action is needed if you expect that cluster on {server}. Otherwise check whether the server's addresses lead to the \
                         right machine."
                 );
-                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
+                Diagnostic::warning(code, format!("Server {server} was left as it is"), detail)
             }
-            Warning::ServerOfAnotherMember { name, member } => {
+            Warning::ServerOfAnotherMember { server, member } => {
                 let detail = format!(
                     "The machine holds a different member of the same cluster, {member}. The files of that member were not touched. No action is needed \
-                     if you renamed the server, or gave its address to {member}. Otherwise check whether the addresses of {name} lead to the right \
+                     if you renamed the server, or gave its address to {member}. Otherwise check whether the addresses of {server} lead to the right \
                      machine."
                 );
                 Diagnostic::warning(
                     code,
-                    format!("Server {name} holds another member, and was left as it is"),
+                    format!("Server {server} holds another member, and was left as it is"),
                     detail,
                 )
             }
-            Warning::DataKept { name, directory } => {
+            Warning::DataKept { server, directory } => {
                 let detail = format!(
                     "The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server. No action is \
-                     needed. When you no longer need that data, delete it on {name} to free the disk space."
+                     needed. When you no longer need that data, delete it on {server} to free the disk space."
                 );
-                Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
+                Diagnostic::warning(code, format!("Data was kept on server {server}"), detail)
             }
-            Warning::CaKeysUnknown { cluster, foreign } => {
-                let detail = if foreign {
+            Warning::CaKeysUnknown { cluster, is_adopted } => {
+                let detail = if is_adopted {
                     "The cluster was imported, but the provider's configuration lacks a private key of the CAs that the members trust now. Adopted \
                      members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys in the \
                      provider (certificate_authorities), as `peer_private_key` and `client_private_key` under the cluster's name, and apply. Until then \
@@ -360,22 +382,22 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
             }
-            Warning::NamesLost { names } => {
+            Warning::CertificateNamesLost { names } => {
                 let detail = format!(
                     "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. \
                      Unless no client uses these names, add this line to `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
                 );
                 Diagnostic::warning(code, "New certificates may lack some names of members", detail)
             }
-            Warning::AdoptionOptionsDiffer { lines } => {
+            Warning::AdoptionOptionsDiffer { lines: messages } => {
                 let detail = format!(
                     "One `config` for all members would change these options. A member can't start with an address of another server. Give each member \
                      its own value, for example from a map by `each.key`:\n\n  {}",
-                    lines.join("\n  ")
+                    messages.join("\n  ")
                 );
                 Diagnostic::warning(code, "The members' options differ", detail)
             }
-            Warning::PlainPortOpens { listeners } => {
+            Warning::PlaintextPortOpens { listeners } => {
                 let detail = format!(
                     "With a `public_address`, these members listen for peers on all addresses: {}. {}.",
                     listeners.join(", "),
@@ -390,11 +412,11 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "Some options of the members have no effect", detail)
             }
-            Warning::AdvertisedUrlsChange { urls } => {
+            Warning::AdvertisedUrlsChange { current_urls } => {
                 let detail = format!(
                     "The members advertise {} to clients. After the adoption they advertise their private addresses, unless `advertise_to_clients` \
                      of the etcd_cluster says otherwise. Check that clients which follow the member list, such as Patroni, reach those addresses.",
-                    urls.join(", ")
+                    current_urls.join(", ")
                 );
                 Diagnostic::warning(code, "The members will advertise other client URLs", detail)
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::decoded;
+use super::decode_cluster;
 use super::refusals::K3sClusterRefusal;
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
@@ -14,7 +14,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-fn members(decoded: &DecodedK3sCluster) -> BTreeMap<String, Ipv4Addr> {
+fn member_addresses(decoded: &DecodedK3sCluster) -> BTreeMap<String, Ipv4Addr> {
     let members = decoded
         .translation
         .iter()
@@ -22,7 +22,7 @@ fn members(decoded: &DecodedK3sCluster) -> BTreeMap<String, Ipv4Addr> {
     members.map(|(name, address)| (name.to_string(), *address)).collect()
 }
 
-fn value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
+fn addresses_to_value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
     let entries = addresses
         .iter()
         .map(|(name, address)| (name.clone(), address.to_string().into()));
@@ -30,11 +30,11 @@ fn value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
 }
 
 pub(super) fn attribute_value(decoded: &DecodedK3sCluster) -> Value {
-    value(&members(decoded))
+    addresses_to_value(&member_addresses(decoded))
 }
 
 /// The servers that may be new machines. The provider can't see the data of another program than k3s.
-fn moved(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String> {
+fn moved_servers(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String> {
     let servers = now.topology.servers().iter().filter(|(name, server)| {
         let previous = before.topology.servers().get(*name);
         previous.is_some_and(|previous| previous.private_address != server.private_address)
@@ -44,10 +44,14 @@ fn moved(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String
 }
 
 /// Leaves unknown what only the machines can tell, and refuses what is certain to clash.
-pub(super) fn plan(before: &DecodedK3sCluster, now: &DecodedK3sCluster, planned: &mut Value) -> Option<Diagnostic> {
-    let moved = moved(before, now);
+pub(super) fn plan_addresses(
+    before: &DecodedK3sCluster,
+    now: &DecodedK3sCluster,
+    planned: &mut Value,
+) -> Option<Diagnostic> {
+    let moved = moved_servers(before, now);
     if !moved.is_empty() {
-        let (stored, mut addresses) = (members(before), attribute_value(now));
+        let (stored, mut addresses) = (member_addresses(before), attribute_value(now));
         // A new server may get an address that becomes free.
         for name in now.cluster.servers.keys() {
             if moved.contains(name) || !stored.contains_key(name) {
@@ -57,40 +61,54 @@ pub(super) fn plan(before: &DecodedK3sCluster, now: &DecodedK3sCluster, planned:
         planned.set(K3S_CLUSTER.addresses(), addresses);
         planned.set(K3S_CLUSTER.rules(), Value::Unknown);
     }
-    refuse_shadowed(before, now, &moved)
+    shadowed_address_error(before, now, &moved)
 }
 
 /// The cluster with its final addresses, and the servers whose previous members have other ones. `kept` has the addresses of the state.
-pub(super) async fn settle(
+pub(super) async fn resolve_final_addresses(
     connections: &Connections,
     (before, kept): (&DecodedK3sCluster, DecodedK3sCluster),
     planned: &Value,
     within: Duration,
 ) -> Result<(DecodedK3sCluster, BTreeSet<String>), Diagnostics> {
-    let moved = moved(before, &kept);
+    let moved = moved_servers(before, &kept);
     if moved.is_empty() {
         return Ok((kept, moved));
     }
-    let (stored, reached) = (members(before), kept.observe_member_presence(connections, within).await);
+    let (stored, reached) = (
+        member_addresses(before),
+        kept.observe_member_presence(connections, within).await,
+    );
     let staying = retained_member_addresses(&stored, &moved, &reached);
     let mut diagnostics = Diagnostics::new();
-    let now = decoded(planned, &value(&staying), &mut diagnostics).ok_or(diagnostics)?;
+    let now = decode_cluster(planned, &addresses_to_value(&staying), &mut diagnostics).ok_or(diagnostics)?;
     // A lost cluster has to get into the state with its new machines, since it is replaced from there.
     let lives = reached.values().any(|one| *one != MemberPresence::Absent);
-    if let Some(refusal) = refuse_shadowed(before, &now, &BTreeSet::new()).filter(|_| lives) {
+    if let Some(refusal) = shadowed_address_error(before, &now, &BTreeSet::new()).filter(|_| lives) {
         return Err(refusal.into());
     }
-    let addresses = members(&now);
+    let addresses = member_addresses(&now);
     let is_renewed = |name: &String| !staying.contains_key(name) && addresses.get(name) != stored.get(name);
     let renewed = moved.into_iter().filter(is_renewed).collect();
     Ok((now, renewed))
 }
 
 /// Refuses a change that puts a server at the member address of its neighbour. The addresses of `open` may still change.
-fn refuse_shadowed(before: &DecodedK3sCluster, now: &DecodedK3sCluster, open: &BTreeSet<String>) -> Option<Diagnostic> {
+fn shadowed_address_error(
+    before: &DecodedK3sCluster,
+    now: &DecodedK3sCluster,
+    open: &BTreeSet<String>,
+) -> Option<Diagnostic> {
     let known = before.translation.as_ref()?.servers_shadowing_a_neighbor();
     let mut all = now.translation.as_ref()?.servers_shadowing_a_neighbor().into_iter();
-    let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
-    let (holder, name) = (holder.as_str(), name.as_str());
-    Some(K3sClusterRefusal::AddressTaken { name, holder, address }.into())
+    let (address_owner, server, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
+    let (address_owner, server) = (address_owner.as_str(), server.as_str());
+    Some(
+        K3sClusterRefusal::PrivateAddressIsMemberAddress {
+            server,
+            address_owner,
+            address,
+        }
+        .into(),
+    )
 }

@@ -7,7 +7,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// The length of `agent_token_id`.
-const CHARACTERS: usize = 8;
+const ID_LENGTH: usize = 8;
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let token = config.known(K3S_CLUSTER.agent_token())?;
@@ -18,7 +18,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
 }
 
 /// Plans a new `agent_token_id` for a new token, and says what a change means for agents.
-pub(super) fn plan(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
+pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
     let (before, after) = (
         prior.get(K3S_CLUSTER.agent_token()),
         planned.get(K3S_CLUSTER.agent_token()),
@@ -29,7 +29,7 @@ pub(super) fn plan(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
         (false, false) => (
             Value::Unknown,
             Some(Warning::AgentTokenSet {
-                is_new: prior.is_null(),
+                cluster_is_new: prior.is_null(),
             }),
         ),
     };
@@ -38,9 +38,9 @@ pub(super) fn plan(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
 }
 
 /// Gives a new token its name. The name is random, since a digest would let a reader of a plan test guesses.
-pub(super) fn name(planned: &mut Value) -> Result<(), Diagnostic> {
+pub(super) fn generate_token_id(planned: &mut Value) -> Result<(), Diagnostic> {
     if planned.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
-        let id: String = random_hex_token()?.chars().take(CHARACTERS).collect();
+        let id: String = random_hex_token()?.chars().take(ID_LENGTH).collect();
         let has_token = !planned.get(K3S_CLUSTER.agent_token()).is_null();
         planned.set(K3S_CLUSTER.agent_token_id(), has_token.then_some(id));
     }

@@ -22,7 +22,7 @@ use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
-pub(super) fn refusal(
+pub(super) fn reconcile_errors(
     (before, cluster): (&K3sClusterModel, &K3sClusterModel),
     (obstacle, renewed): (&ReconcileClusterError, &BTreeSet<String>),
     checks: Option<FailedCheck>,
@@ -36,22 +36,22 @@ pub(super) fn refusal(
         ReconcileClusterError::NewPathClosed(_)
         | ReconcileClusterError::NotListeningOnNewAddress(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
-            let servers = (&before.servers, &cluster.servers);
-            address_change::address_change_refusal((Distribution::K3s, &cluster.name), obstacle, servers)
+            let blocked_addresses = (&before.servers, &cluster.servers);
+            address_change::address_change_refusal((Distribution::K3s, &cluster.name), obstacle, blocked_addresses)
                 .into_iter()
                 .collect()
         }
         ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_errors(cluster, refusals),
-        ReconcileClusterError::ServerRemovalRefused(refused) => {
-            server_removal::refusal(cluster, refused).into_iter().collect()
-        }
-        ReconcileClusterError::OldMembersNotRemoved(why) => not_retired(renewed, why).into(),
+        ReconcileClusterError::ServerRemovalRefused(refused) => server_removal::server_removal_error(cluster, refused)
+            .into_iter()
+            .collect(),
+        ReconcileClusterError::OldMembersNotRemoved(why) => old_members_not_removed_error(renewed, why).into(),
         ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match checks {
-            Some(FailedCheck::TranslationInUse(service)) => in_use(service).into(),
-            Some(FailedCheck::MemberAddressesBlocked(servers)) => {
-                Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into()
+            Some(FailedCheck::TranslationInUse(service)) => service_running_error(service).into(),
+            Some(FailedCheck::MemberAddressesBlocked(blocked_addresses)) => {
+                Diagnostic::from(K3sClusterRefusal::AddressPoolBlocked { blocked_addresses }).into()
             }
-            Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
+            Some(FailedCheck::LinksDown(down)) => links_down_error(&down).into_iter().collect(),
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
@@ -60,23 +60,23 @@ pub(super) fn refusal(
 
 /// The errors and warnings about single servers, after a change.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
-    let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
+    let at = |server: &str| K3S_CLUSTER.servers().entry_path(server);
     let mut all: Diagnostics =
         earlier_cluster::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
             .into_iter()
             .collect();
-    for (name, failure) in &done.unreachable_servers {
-        let why = &failure.message;
-        all.push(Warning::ServerNotWritten { name, why }.into());
+    for (server, failure) in &done.unreachable_servers {
+        let reason = &failure.message;
+        all.push(Warning::ServerNotWritten { server, reason }.into());
     }
-    for (name, failure) in &done.failed_writes {
+    for (server, failure) in &done.failed_writes {
         let detail = format!(
             "The address translation (nftables) could not be set up on the server: {}",
             failure.message
         );
-        all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
+        all.push(Diagnostic::error(format!("Server {server} is not ready"), detail).at(at(server)));
     }
-    all.append(server_removal::explain(cluster, &done.cleanup_outcomes));
+    all.append(server_removal::cleanup_diagnostics(cluster, &done.cleanup_outcomes));
     all
 }
 
@@ -108,7 +108,7 @@ fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<B
     all.collect()
 }
 
-fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagnostic {
+fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagnostic {
     let servers = Vec::from_iter(renewed.iter().cloned()).join(", ");
     let next = match why {
         OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
@@ -126,7 +126,7 @@ fn not_retired(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagn
     Diagnostic::error("The members of previous machines can't be removed", detail).at(K3S_CLUSTER.servers())
 }
 
-pub(super) fn in_use(
+pub(super) fn service_running_error(
     TranslationUser {
         service,
         running_on_servers,
@@ -135,12 +135,12 @@ pub(super) fn in_use(
     let service = &service;
     K3sClusterRefusal::ServiceRunning {
         service,
-        running: running_on_servers,
+        servers: running_on_servers,
     }
     .into()
 }
 
-fn links_down(down: &[FailedLink]) -> Option<Diagnostic> {
+fn links_down_error(down: &[FailedLink]) -> Option<Diagnostic> {
     let first = down.first()?;
     let causes: BTreeSet<String> = down
         .iter()

@@ -1,6 +1,6 @@
 //! Import of a k3s cluster that this provider made and that no state knows of any more.
 
-use super::{K3sClusterResource, decoded, fill};
+use super::{K3sClusterResource, decode_cluster, set_computed_attributes};
 use crate::blocks::import::import_id;
 use crate::blocks::import::k3s::read_cluster;
 use crate::config::schema::identity::IDENTITY;
@@ -11,7 +11,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-pub(super) fn identity() -> Vec<Attribute> {
+pub(super) fn identity_attributes() -> Vec<Attribute> {
     vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
 }
 
@@ -24,7 +24,7 @@ pub(super) fn identity_from_state(state: &Value) -> Value {
 }
 
 impl K3sClusterResource {
-    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+    pub(super) async fn import_cluster(&self, request: &ImportRequest) -> ImportResponse {
         self.read_state_from_servers(request).await.into()
     }
 
@@ -33,11 +33,11 @@ impl K3sClusterResource {
         let mut state = read_cluster(&self.connections, &given).await?.cluster_attributes;
         let mut diagnostics = Diagnostics::new();
         let addresses = state.get(K3S_CLUSTER.addresses()).clone();
-        let Some(decoded) = decoded(&state, &addresses, &mut diagnostics) else {
+        let Some(decoded) = decode_cluster(&state, &addresses, &mut diagnostics) else {
             return Err(diagnostics);
         };
         // The read that follows looks at the rules that are in force, and whether the cluster was founded.
-        fill(&mut state, &decoded);
+        set_computed_attributes(&mut state, &decoded);
         Ok((state, diagnostics))
     }
 }

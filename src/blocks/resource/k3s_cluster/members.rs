@@ -12,8 +12,8 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// The members of a state that take no part in their cluster.
-pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<DownMember> {
-    let Some(PriorK3sCluster { decoded, .. }) = server_removal::before(state) else {
+pub(super) async fn members_down(connections: &Connections, state: &Value) -> Vec<DownMember> {
+    let Some(PriorK3sCluster { decoded, .. }) = server_removal::decode_prior_state(state) else {
         return Vec::new();
     };
     let first = decoded.cluster.servers.keys().next().map_or("", String::as_str);
@@ -33,7 +33,7 @@ pub(super) async fn down(connections: &Connections, state: &Value) -> Vec<DownMe
 }
 
 /// Refuses rules that would cut off voters which neither state nor plan has.
-pub(super) async fn refuse_unknown(
+pub(super) async fn check_no_unknown_voters(
     connections: &Connections,
     before: &PriorK3sCluster,
     planned: &DecodedK3sCluster,

@@ -52,11 +52,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{ConversionError, Value, from_value};
-use bootstrap_status::is_at_stake;
+use bootstrap_status::plan_depends_on_bootstrap;
 use refusals::K3sClusterRefusal;
 use warnings::Warning;
 
-const CREATE: Duration = Duration::from_secs(60);
+const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct K3sClusterResource {
     connections: Arc<Connections>,
@@ -68,7 +68,7 @@ impl K3sClusterResource {
         Self { connections }
     }
 
-    async fn carry_out(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
         let ApplyRequest {
             prior,
             mut planned,
@@ -80,26 +80,32 @@ impl K3sClusterResource {
             private: private.clone(),
             diagnostics,
         };
-        for name in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
-            if planned.get(name).is_unknown() {
+        for server in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
+            if planned.get(server).is_unknown() {
                 match random_hex_token() {
-                    Ok(text) => planned.set(name, text),
+                    Ok(text) => planned.set(server, text),
                     Err(diagnostic) => return refused(diagnostic.into()),
                 }
             }
         }
-        if let Err(diagnostic) = agent_token::name(&mut planned) {
+        if let Err(diagnostic) = agent_token::generate_token_id(&mut planned) {
             return refused(diagnostic.into());
         }
         let planned_rules = planned.get(K3S_CLUSTER.rules()).clone();
         let mut diagnostics = Diagnostics::new();
-        let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
+        let Some(decoded) = decode_cluster(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
         };
-        let before = server_removal::before(&prior);
+        let before = server_removal::decode_prior_state(&prior);
         let settled = match &before {
             Some(before) => {
-                addresses::settle(&self.connections, (&before.decoded, decoded), &planned, connect_timeout).await
+                addresses::resolve_final_addresses(
+                    &self.connections,
+                    (&before.decoded, decoded),
+                    &planned,
+                    connect_timeout,
+                )
+                .await
             }
             None => Ok((decoded, BTreeSet::new())),
         };
@@ -107,11 +113,11 @@ impl K3sClusterResource {
             Ok(settled) => settled,
             Err(diagnostics) => return refused(diagnostics),
         };
-        fill(&mut planned, &decoded);
+        set_computed_attributes(&mut planned, &decoded);
         if let Some(before) = before
             .as_ref()
             .filter(|_| prior.get(K3S_CLUSTER.rules()) != planned.get(K3S_CLUSTER.rules()))
-            && let Some(refusal) = members::refuse_unknown(&self.connections, before, &decoded).await
+            && let Some(refusal) = members::check_no_unknown_voters(&self.connections, before, &decoded).await
         {
             return refused(refusal.into());
         }
@@ -134,7 +140,7 @@ impl K3sClusterResource {
         let session = self.connections.session(decoded.cluster.id());
         let done = reconcile_cluster(&backend, &session, &change, connect_timeout).await;
         if let Some(obstacle) = &done.error {
-            let errors = diagnostics::refusal(
+            let errors = diagnostics::reconcile_errors(
                 (backend.prior_cleanup.cluster, &decoded.cluster),
                 (obstacle, &backend.readdressed_servers),
                 backend.failed_final_check.into_inner(),
@@ -153,14 +159,14 @@ impl K3sClusterResource {
         let without_rules = backend.servers_without_pod_rules();
         planned.set(
             K3S_CLUSTER.rules(),
-            rules::applied(&planned_rules, &decoded, &without_rules),
+            rules::applied_digests(&planned_rules, &decoded, &without_rules),
         );
-        for (name, why) in &without_rules {
-            diagnostics.push(Warning::NoRulesForPods { name, why }.into());
+        for (server, reason) in &without_rules {
+            diagnostics.push(Warning::NoNftablesRulesForPods { server, reason }.into());
         }
         diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
-        for name in done.unreachable_servers.keys() {
-            session.once_per_run.should_report(&skipped_write_warning_key(name));
+        for server in done.unreachable_servers.keys() {
+            session.once_per_run.should_report(&skipped_write_warning_key(server));
         }
         if done.needs_new_permits {
             planned.set(K3S_CLUSTER.founding(), NEEDS_NEW_PERMITS);
@@ -175,9 +181,9 @@ impl K3sClusterResource {
             );
         }
         if let Some(previous) = previous {
-            let is_cleared = |name: &str| {
+            let is_cleared = |server: &str| {
                 done.cleanup_outcomes.iter().any(|(one, left)| {
-                    one == name && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
+                    one == server && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
                 })
             };
             previous
@@ -207,11 +213,11 @@ impl K3sClusterResource {
     }
 }
 
-fn to_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
+fn decode_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
     from_value(&block.unknown_as_null())
 }
 
-fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sCluster> {
+fn decode_cluster(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sCluster> {
     let topology = k3s::topology(block, &Path::root(), diagnostics)?;
     let translation = match k3s::has_embedded_etcd(block)? {
         true => Some(k3s::address_translation(
@@ -223,7 +229,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
         )?),
         false => None,
     };
-    match to_model(block) {
+    match decode_model(block) {
         Ok(cluster) => Some(DecodedK3sCluster {
             as_etcd_cluster: cluster.as_etcd_cluster(),
             pod_translation: (translation.is_none() && cluster.spans_networks(&topology))
@@ -240,7 +246,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 }
 
 /// Sets the attributes that are computed from the servers.
-fn fill(block: &mut Value, decoded: &DecodedK3sCluster) {
+fn set_computed_attributes(block: &mut Value, decoded: &DecodedK3sCluster) {
     block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
     block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
     block.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
@@ -270,11 +276,11 @@ impl Resource for K3sClusterResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(rules::upgrade(state))
+        Ok(rules::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity()
+        import::identity_attributes()
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -282,7 +288,7 @@ impl Resource for K3sClusterResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        self.take_over(&request).await
+        self.import_cluster(&request).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -311,15 +317,15 @@ impl Resource for K3sClusterResource {
         if !config.get(K3S_CLUSTER.token_wo()).is_null() {
             planned.set(K3S_CLUSTER.token(), Value::Null);
         }
-        for name in [
+        for attribute in [
             K3S_CLUSTER.addresses(),
             K3S_CLUSTER.links(),
             K3S_CLUSTER.rules(),
             K3S_CLUSTER.urls(),
         ] {
-            planned.set(name, Value::Unknown);
+            planned.set(attribute, Value::Unknown);
         }
-        diagnostics.extend(agent_token::plan(&prior, &mut planned));
+        diagnostics.extend(agent_token::plan_token_id(&prior, &mut planned));
         match prior.is_null() {
             true => planned.set(K3S_CLUSTER.private_flannel(), true),
             false => planned.set(
@@ -332,11 +338,13 @@ impl Resource for K3sClusterResource {
             &prior,
             &planned,
         ));
-        if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
-            fill(&mut planned, &decoded);
-            planned.set(K3S_CLUSTER.rules(), rules::planned(&prior, &decoded));
-            let before = server_removal::before(&prior);
-            if let Some(refusal) = before.and_then(|before| addresses::plan(&before.decoded, &decoded, &mut planned)) {
+        if let Some(decoded) = decode_cluster(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
+            set_computed_attributes(&mut planned, &decoded);
+            planned.set(K3S_CLUSTER.rules(), rules::planned_digests(&prior, &decoded));
+            let before = server_removal::decode_prior_state(&prior);
+            if let Some(refusal) =
+                before.and_then(|before| addresses::plan_addresses(&before.decoded, &decoded, &mut planned))
+            {
                 diagnostics.push(refusal);
             }
             for warning in decoded.topology.failure_domains().warnings {
@@ -346,7 +354,7 @@ impl Resource for K3sClusterResource {
             }
             let voters = decoded.cluster.servers.len();
             if decoded.translation.is_some() && voters % 2 == 0 {
-                diagnostics.push(Warning::EvenServers { voters }.into());
+                diagnostics.push(Warning::EvenServerCount { voters }.into());
             }
         }
         let founding = prior.known(K3S_CLUSTER.founding());
@@ -362,23 +370,25 @@ impl Resource for K3sClusterResource {
             },
         );
         let mut requires_replace = Vec::new();
-        for name in [K3S_CLUSTER.name().untyped(), K3S_CLUSTER.datastore().untyped()] {
-            let (before, after) = (prior.get(name), planned.get(name));
+        for attribute in [K3S_CLUSTER.name().untyped(), K3S_CLUSTER.datastore().untyped()] {
+            let (before, after) = (prior.get(attribute), planned.get(attribute));
             if prior.is_null()
                 || before == after
-                || (name == K3S_CLUSTER.datastore() && k3s::is_same_datastore(before, after))
+                || (attribute == K3S_CLUSTER.datastore() && k3s::is_same_datastore(before, after))
             {
                 continue;
             }
-            requires_replace.push(name.to_path());
+            requires_replace.push(attribute.to_path());
             if founded && after.is_wholly_known() {
-                diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { name }.into());
+                diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { attribute }.into());
             }
         }
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
-        if let (true, Some(token), Ok(cluster)) =
-            (founded && before.is_some() && before != after, after, to_model(&prior))
-            && !tokens::is_stored_on_any_server(token, &query_versions_and_tokens(&self.connections, &cluster).await)
+        if let (true, Some(token), Ok(cluster)) = (
+            founded && before.is_some() && before != after,
+            after,
+            decode_model(&prior),
+        ) && !tokens::is_stored_on_any_server(token, &query_versions_and_tokens(&self.connections, &cluster).await)
         {
             diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
@@ -393,19 +403,19 @@ impl Resource for K3sClusterResource {
             &known,
             &planned,
         ));
-        diagnostics.extend(server_removal::refuse_shifted(&self.connections, &known, &planned).await);
+        diagnostics.extend(server_removal::check_shifted_names(&self.connections, &known, &planned).await);
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
             session.plans.record_cluster_stays();
             if founded && k3s::has_embedded_etcd(&prior) == Some(true) {
                 outdated_state::record_cluster_servers(&session, &prior, &planned);
-                let down = Box::pin(members::down(&self.connections, &prior));
+                let down = Box::pin(members::members_down(&self.connections, &prior));
                 diagnostics.append(machine_replacement::check_quorum_risk(&session, &prior, &planned, down).await);
                 diagnostics.extend(shrinking::warn_if_cluster_shrinks_first(&prior, &planned));
             }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
-        if now == Some(true) && founding != Some(BOOTSTRAPPED) && is_at_stake(&prior, &planned) {
+        if now == Some(true) && founding != Some(BOOTSTRAPPED) && plan_depends_on_bootstrap(&prior, &planned) {
             planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }
         PlanResponse {
@@ -438,14 +448,14 @@ impl Resource for K3sClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.planned);
-        self.carry_out(request, within).await
+        self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), CREATE);
-        self.carry_out(request, within).await
+        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -458,9 +468,9 @@ impl Resource for K3sClusterResource {
             return ApplyResponse::refused(request.prior, request.private, refusal.into());
         }
         rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.prior);
-        let diagnostics = match to_model(&request.prior) {
+        let diagnostics = match decode_model(&request.prior) {
             Ok(cluster) => match find_translation_user(&self.connections, &cluster, connect_timeout).await {
-                Some(service) => diagnostics::in_use(service).into(),
+                Some(service) => diagnostics::service_running_error(service).into(),
                 None => {
                     let backend = K3sClusterCleanup {
                         connections: &self.connections,
@@ -469,12 +479,12 @@ impl Resource for K3sClusterResource {
                         connect_timeout,
                     };
                     let left = clean_up_all_servers(&backend, &cluster.servers.keys().cloned().collect()).await;
-                    server_removal::explain(&cluster, &left)
+                    server_removal::cleanup_diagnostics(&cluster, &left)
                 }
             },
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
-        if let Some(before) = server_removal::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
+        if let Some(before) = server_removal::decode_prior_state(&request.prior).filter(|_| !diagnostics.has_errors()) {
             before
                 .decoded
                 .remove_links(&self.connections, connect_timeout, |_| true)

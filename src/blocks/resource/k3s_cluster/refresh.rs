@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decoded, rules};
+use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, rules};
 use crate::backend::k3s::observe;
 use crate::blocks::ownership::bootstrapped::record_refreshed_phase;
 use crate::blocks::ownership::machine_replacement::{self, RefreshedContents};
@@ -23,7 +23,7 @@ impl K3sClusterResource {
     pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
         let mut diagnostics = Diagnostics::new();
         let assigned = state.get(K3S_CLUSTER.addresses()).clone();
-        let Some(decoded) = decoded(&state, &assigned, &mut diagnostics) else {
+        let Some(decoded) = decode_cluster(&state, &assigned, &mut diagnostics) else {
             return (state, diagnostics);
         };
         let (cluster, decoded) = (&decoded.cluster, &decoded);
@@ -44,13 +44,13 @@ impl K3sClusterResource {
                         .loopback_member_address(name)
                         .filter(|_| seen.member_address_is_blocked)
                     {
-                        diagnostics.push(Warning::AddressBlocked { name, address }.into());
+                        diagnostics.push(Warning::MemberAddressBlocked { server: name, address }.into());
                     }
                     let mut drift = links::drift_warnings(name, &seen.stopped_link_units, seen.link_keys_need_rotation);
                     let (service, server) = (decoded.reconnect_service(), name.as_str());
                     let unit = reconnect::unit_name(&service.name);
                     if service.drift(&seen.reconnect_service).is_some() {
-                        drift.push(Warning::ReconnectDrift { name, unit }.into());
+                        drift.push(Warning::ReconnectServiceDrift { server: name, unit }.into());
                     } else if let Some(failure) = service.failure(&seen.reconnect_service) {
                         let distribution = Distribution::K3s;
                         diagnostics.push(
@@ -73,9 +73,9 @@ impl K3sClusterResource {
                     rules.insert(name.clone(), rules::digest(active).into());
                 }
                 Ok(seen) => match (&decoded.pod_translation, &seen.nftables_problem, &seen.active_nft_rules) {
-                    (Some(_), Some(why), _) => {
-                        diagnostics.push(Warning::NoRulesForPods { name, why }.into());
-                        rules.insert(name.clone(), rules::UNAVAILABLE.into());
+                    (Some(_), Some(reason), _) => {
+                        diagnostics.push(Warning::NoNftablesRulesForPods { server: name, reason }.into());
+                        rules.insert(name.clone(), rules::NFTABLES_UNAVAILABLE.into());
                     }
                     (None, _, None) => {}
                     (_, _, active) => {

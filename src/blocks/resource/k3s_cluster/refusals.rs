@@ -14,28 +14,28 @@ use crate::plugin::field::Field;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum K3sClusterRefusal<'a> {
     ClusterIdentityChanged {
-        name: Field,
+        attribute: Field,
     },
     #[strum(serialize = "k3s-service-running")]
     ServiceRunning {
         service: &'a str,
-        running: Vec<String>,
+        servers: Vec<String>,
     },
     #[strum(serialize = "k3s-address-taken")]
-    AddressTaken {
-        name: &'a str,
-        holder: &'a str,
+    PrivateAddressIsMemberAddress {
+        server: &'a str,
+        address_owner: &'a str,
         address: Ipv4Addr,
     },
     #[strum(serialize = "k3s-pool-blocked")]
-    PoolBlocked {
-        servers: BTreeMap<String, Ipv4Addr>,
+    AddressPoolBlocked {
+        blocked_addresses: BTreeMap<String, Ipv4Addr>,
     },
     ServerStillInUse {
-        name: &'a str,
+        server: &'a str,
     },
     ServerStillHoldsData {
-        name: &'a str,
+        server: &'a str,
     },
 }
 
@@ -43,13 +43,20 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
     fn from(refusal: K3sClusterRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            K3sClusterRefusal::ClusterIdentityChanged { name } => {
+            K3sClusterRefusal::ClusterIdentityChanged { attribute } => {
                 let detail = "The configuration changes this attribute of a cluster that already exists. The change would make it a different cluster, \
                     on servers that hold the data of this cluster. This step changed nothing. Set the attribute back to its previous value. To run a second \
                     cluster, add another etcd_k3s_cluster, on different servers.";
-                Diagnostic::error(format!("The {name} of a running k3s cluster can't be changed"), detail).at(name)
+                Diagnostic::error(
+                    format!("The {attribute} of a running k3s cluster can't be changed"),
+                    detail,
+                )
+                .at(attribute)
             }
-            K3sClusterRefusal::ServiceRunning { service, running } => {
+            K3sClusterRefusal::ServiceRunning {
+                service,
+                servers: running,
+            } => {
                 let detail = format!(
                     "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
                      service would lose its peers. This step changed nothing. Run `{}` there, and repeat the Terraform command.",
@@ -58,17 +65,23 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
             }
-            K3sClusterRefusal::AddressTaken { name, holder, address } => {
+            K3sClusterRefusal::PrivateAddressIsMemberAddress {
+                server: attribute,
+                address_owner,
+                address,
+            } => {
                 let detail = format!(
-                    "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so {holder} \
-                     could not reach {name}. This step changed nothing on any server. Give {name} a different private address, and apply again.\n\nIf {name} has \
+                    "Server {attribute} has the private address {address}. That is still the member address of server {address_owner} in the same network, so {address_owner} \
+                     could not reach {attribute}. This step changed nothing on any server. Give {attribute} a different private address, and apply again.\n\nIf {attribute} has \
                      to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
-                let summary = format!("Server {name} has the member address of server {holder}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                let summary = format!("Server {attribute} has the member address of server {address_owner}");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
             }
-            K3sClusterRefusal::PoolBlocked { servers } => {
-                let lines = servers.iter().map(|(name, address)| format!("\n  {name}: {address}"));
+            K3sClusterRefusal::AddressPoolBlocked { blocked_addresses } => {
+                let lines = blocked_addresses
+                    .iter()
+                    .map(|(attribute, address)| format!("\n  {attribute}: {address}"));
                 let detail = format!(
                     "These servers can't connect to the member addresses that they would get on their loopback interface:{}\n\nA firewall on the server \
                      drops these packets. Tailscale does that for all of 100.64.0.0/10. No address was changed. Set another range that nothing in your \
@@ -77,24 +90,24 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Servers can't reach the addresses of the pool", detail).at(K3S_CLUSTER.pool())
             }
-            K3sClusterRefusal::ServerStillInUse { name } => {
+            K3sClusterRefusal::ServerStillInUse { server: attribute } => {
                 let detail = format!(
-                    "This run tried to remove server {name} from the cluster. k3s is running on server {name} and would no longer reach the other servers, so \
+                    "This run tried to remove server {attribute} from the cluster. k3s is running on server {attribute} and would no longer reach the other servers, so \
                      the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
                      This is needed with `create_before_destroy`, where Terraform deletes k3s last.\n\nIf it is in no Terraform state, keep the server in \
                      `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("The cluster is still in use on server {name}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                let summary = format!("The cluster is still in use on server {attribute}");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
             }
-            K3sClusterRefusal::ServerStillHoldsData { name } => {
+            K3sClusterRefusal::ServerStillHoldsData { server: attribute } => {
                 let detail = format!(
-                    "k3s on server {name} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
+                    "k3s on server {attribute} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
                      apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s/server away on that \
                      server.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("Server {name} still holds data of the cluster");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                let summary = format!("Server {attribute} still holds data of the cluster");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
             }
         };
         error.with_default_code(Some(code))

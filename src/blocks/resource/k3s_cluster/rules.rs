@@ -11,14 +11,14 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::value::Value;
 
 /// The value for a server that has a `datastore` and no nftables.
-pub(super) const UNAVAILABLE: &str = "unavailable";
+pub(super) const NFTABLES_UNAVAILABLE: &str = "unavailable";
 /// How much of the digest a plan shows.
-const CHARACTERS: usize = 16;
+const DIGEST_LENGTH: usize = 16;
 
 /// The digest of these rules, and nothing for none.
 pub(super) fn digest(rules: &str) -> String {
     let mut digest = HEXLOWER.encode(&Sha256::digest(rules));
-    digest.truncate(if rules.is_empty() { 0 } else { CHARACTERS });
+    digest.truncate(if rules.is_empty() { 0 } else { DIGEST_LENGTH });
     digest
 }
 
@@ -32,14 +32,14 @@ pub(super) fn desired_digests(decoded: &DecodedK3sCluster) -> BTreeMap<String, V
 }
 
 /// The same for a plan. With a `datastore`, only the server tells whether it takes new rules.
-pub(super) fn planned(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
+pub(super) fn planned_digests(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
     let mut all = desired_digests(decoded);
     for (name, wanted) in all.iter_mut().filter(|_| decoded.pod_translation.is_some()) {
         let before = prior.get(K3S_CLUSTER.rules()).entry(name);
         if before != wanted {
             *wanted = before
                 .as_str()
-                .filter(|text| *text == UNAVAILABLE)
+                .filter(|text| *text == NFTABLES_UNAVAILABLE)
                 .map_or(Value::Unknown, Value::from);
         }
     }
@@ -47,7 +47,7 @@ pub(super) fn planned(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<St
 }
 
 /// The same after an apply. The values that the plan knew stay.
-pub(super) fn applied(
+pub(super) fn applied_digests(
     planned: &Value,
     decoded: &DecodedK3sCluster,
     without: &BTreeMap<String, String>,
@@ -56,7 +56,7 @@ pub(super) fn applied(
     for (name, value) in &mut all {
         match planned.entry(name).as_str() {
             Some(known) => *value = known.into(),
-            None if without.contains_key(name) => *value = UNAVAILABLE.into(),
+            None if without.contains_key(name) => *value = NFTABLES_UNAVAILABLE.into(),
             None => {}
         }
     }
@@ -64,7 +64,7 @@ pub(super) fn applied(
 }
 
 /// State of schema version 0 has the rules themselves.
-pub(super) fn upgrade(mut state: Json) -> Json {
+pub(super) fn upgrade_v0_state(mut state: Json) -> Json {
     let rules = state.get_mut("rules").and_then(Json::as_object_mut);
     for of_server in rules.into_iter().flat_map(|rules| rules.values_mut()) {
         if let Some(text) = of_server.as_str() {
@@ -83,9 +83,9 @@ mod tests {
     #[test]
     fn rules_of_an_older_state_become_digests() {
         let text = "table ip etcd_k3s_main {\n}\n";
-        let state = upgrade(json!({ "name": "main", "rules": { "a1": text, "b1": "", "c1": null } }));
+        let state = upgrade_v0_state(json!({ "name": "main", "rules": { "a1": text, "b1": "", "c1": null } }));
         let digest = digest(text);
-        assert_eq!(digest.len(), CHARACTERS);
+        assert_eq!(digest.len(), DIGEST_LENGTH);
         assert_eq!(
             state,
             json!({ "name": "main", "rules": { "a1": digest, "b1": "", "c1": null } })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::decoded;
+use super::decode_cluster;
 use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, locate_servers};
@@ -28,23 +28,27 @@ use crate::plugin::value::Value;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the state. `None` if there is none.
-pub(super) fn before(prior: &Value) -> Option<PriorK3sCluster> {
+pub(super) fn decode_prior_state(prior: &Value) -> Option<PriorK3sCluster> {
     if prior.is_null() {
         return None;
     }
     Some(PriorK3sCluster {
-        decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
+        decoded: decode_cluster(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
         is_bootstrapped: is_bootstrapped_in_state(prior),
     })
 }
 
 /// Refuses a plan that gives a name to the machine that holds another name's k3s: that one would be deleted before the update could refuse.
-pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) async fn check_shifted_names(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
     let shifted = renamed_servers::shifted_server_names(prior, planned);
     if shifted.is_empty() {
         return None;
     }
-    let before = before(prior).filter(|before| before.is_bootstrapped)?;
+    let before = decode_prior_state(prior).filter(|before| before.is_bootstrapped)?;
     let cluster = &before.decoded.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
@@ -70,7 +74,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
 }
 
 /// One error for all servers that may not leave the map.
-pub(super) fn refusal(
+pub(super) fn server_removal_error(
     cluster: &K3sClusterModel,
     refused: &BTreeMap<String, ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
@@ -108,11 +112,11 @@ pub(super) fn refusal(
 }
 
 /// The errors and warnings about servers that were to be cleared.
-pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome)]) -> Diagnostics {
+pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome)]) -> Diagnostics {
     let all = left.iter().flat_map(|(name, left)| match left {
         CleanupOutcome::Ran(cleared) => cleanup_report_diagnostics(name, cleared),
         CleanupOutcome::Unreachable(why) => vec![not_cleaned_up_warning(cluster, name, why)],
-        CleanupOutcome::Failed(why) => vec![error(
+        CleanupOutcome::Failed(why) => vec![server_error(
             name,
             format!("Server {name} could not be cleaned up"),
             why.clone(),
@@ -122,34 +126,40 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome
     all.collect()
 }
 
-fn cleanup_report_diagnostics(name: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
+fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
     let mut all = Vec::new();
     if cleared.member_is_running {
-        all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
+        all.push(K3sClusterRefusal::ServerStillInUse { server }.into());
     }
-    if let Some(detail) = mounts::blocking_mounts_message(name, &cleared.blocking_mounts, "k3s is stopped there.") {
-        let summary = format!("Server {name} could not be cleaned up");
-        all.push(mounts::with_mounts_code(error(name, summary, detail)));
+    if let Some(detail) = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "k3s is stopped there.") {
+        let summary = format!("Server {server} could not be cleaned up");
+        all.push(mounts::with_mounts_code(server_error(server, summary, detail)));
     }
     all.extend(
         cleared
             .missing_mount
             .as_ref()
-            .map(|point| mounts::unmounted_disk_error(name, point)),
+            .map(|point| mounts::unmounted_disk_error(server, point)),
     );
     if cleared.retained_data_dir.is_some() {
-        all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());
+        all.push(K3sClusterRefusal::ServerStillHoldsData { server }.into());
     }
     if let Some(path) = &cleared.kept_data_dir {
-        all.push(Warning::DataKept { name, path }.into());
+        all.push(Warning::DataKept { server, path }.into());
     }
-    if let Some(other) = &cleared.other_cluster_token {
-        all.push(Warning::ServerOfAnotherCluster { name, other }.into());
+    if let Some(other_cluster_id) = &cleared.other_cluster_token {
+        all.push(
+            Warning::ServerOfAnotherCluster {
+                server,
+                other_cluster_id,
+            }
+            .into(),
+        );
     }
     all
 }
 
-fn error(server: &str, summary: String, detail: String) -> Diagnostic {
+fn server_error(server: &str, summary: String, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
 }
 
@@ -162,7 +172,12 @@ fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
         .with_default_code(Some(why.into()))
 }
 
-fn not_cleaned_up_warning(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {
-    let command = unit::manual_cleanup_command(&cluster.name);
-    Warning::ServerNotCleanedUp { name, command, why }.into()
+fn not_cleaned_up_warning(cluster: &K3sClusterModel, server: &str, reason: &str) -> Diagnostic {
+    let cleanup_command = unit::manual_cleanup_command(&cluster.name);
+    Warning::ServerNotCleanedUp {
+        server,
+        cleanup_command,
+        reason,
+    }
+    .into()
 }

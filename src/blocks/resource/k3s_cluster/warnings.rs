@@ -9,46 +9,46 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "even-servers")]
-    EvenServers {
+    EvenServerCount {
         voters: usize,
     },
     #[strum(serialize = "k3s-no-rules-for-pods")]
-    NoRulesForPods {
-        name: &'a str,
-        why: &'a str,
+    NoNftablesRulesForPods {
+        server: &'a str,
+        reason: &'a str,
     },
     #[strum(serialize = "k3s-agent-token-set")]
     AgentTokenSet {
-        is_new: bool,
+        cluster_is_new: bool,
     },
     #[strum(serialize = "k3s-agent-token-removed")]
     AgentTokenRemoved,
     #[strum(serialize = "k3s-address-blocked")]
-    AddressBlocked {
-        name: &'a str,
+    MemberAddressBlocked {
+        server: &'a str,
         address: Ipv4Addr,
     },
     #[strum(serialize = "k3s-reconnect-drift")]
-    ReconnectDrift {
-        name: &'a str,
+    ReconnectServiceDrift {
+        server: &'a str,
         unit: String,
     },
     ServerNotWritten {
-        name: &'a str,
-        why: &'a str,
+        server: &'a str,
+        reason: &'a str,
     },
     #[strum(serialize = "server-not-cleared")]
     ServerNotCleanedUp {
-        name: &'a str,
-        command: String,
-        why: &'a str,
+        server: &'a str,
+        cleanup_command: String,
+        reason: &'a str,
     },
     ServerOfAnotherCluster {
-        name: &'a str,
-        other: &'a str,
+        server: &'a str,
+        other_cluster_id: &'a str,
     },
     DataKept {
-        name: &'a str,
+        server: &'a str,
         path: &'a str,
     },
 }
@@ -57,18 +57,18 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::ReconnectDrift { name, unit } => {
+            Warning::ReconnectServiceDrift { server, unit } => {
                 let detail = format!(
-                    "{unit} closes the silent connections of the embedded etcd. On server {name} it is missing, stopped, or differs from the \
+                    "{unit} closes the silent connections of the embedded etcd. On server {server} it is missing, stopped, or differs from the \
                      configuration. The plan shows this as a change of `rules`. Run `terraform apply`, which repairs the service without a restart of k3s."
                 );
                 Diagnostic::warning(
                     code,
-                    format!("The service for silent connections needs an apply on {name}"),
+                    format!("The service for silent connections needs an apply on {server}"),
                     detail,
                 )
             }
-            Warning::EvenServers { voters } => {
+            Warning::EvenServerCount { voters } => {
                 let detail = format!(
                     "{voters} servers tolerate no more failures than {} do. The additional server only adds something that can fail. Use an odd number \
                      of servers. The cluster works as it is, so no action is needed if the even number is only a step in adding or replacing servers.",
@@ -76,18 +76,18 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "The cluster has an even number of servers", detail).at(K3S_CLUSTER.servers())
             }
-            Warning::NoRulesForPods { name, why } => {
+            Warning::NoNftablesRulesForPods { server, reason } => {
                 let detail = format!(
-                    "Server {name} {why}, and apply again. k3s runs without the rules for pods. But pods on this server then reach the API servers \
+                    "Server {server} {reason}, and apply again. k3s runs without the rules for pods. But pods on this server then reach the API servers \
                      and the nodes of their own network by public address, which fails behind a router without hairpin NAT and behind a firewall \
                      built from `k3s_flows`."
                 );
-                let summary = format!("Server {name} has no nftables rules for pods");
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                let summary = format!("Server {server} has no nftables rules for pods");
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
             // Terraform would print the line of an attribute that a warning points at, and that line may have the token.
-            Warning::AgentTokenSet { is_new } => {
-                let change = match is_new {
+            Warning::AgentTokenSet { cluster_is_new } => {
+                let change = match cluster_is_new {
                     true => "",
                     false => {
                         " The servers restart one at a time. After the apply, write the new token into the configuration of every existing \
@@ -106,45 +106,52 @@ impl From<Warning<'_>> for Diagnostic {
                               the agent.";
                 Diagnostic::warning(code, "Agents need the server token", detail)
             }
-            Warning::AddressBlocked { name, address } => {
+            Warning::MemberAddressBlocked { server, address } => {
                 let detail = format!(
-                    "A firewall on server {name} drops its own packets to {address}, which is the `node-ip` of its k3s. Tailscale does that for all of \
+                    "A firewall on server {server} drops its own packets to {address}, which is the `node-ip` of its k3s. Tailscale does that for all of \
                      100.64.0.0/10. Accept these packets before that rule. With iptables, this lasts until the firewall is started again:\n\n  iptables -I \
                      INPUT -i lo -s {address} -j ACCEPT\n\nIf you can't change the firewall, see \"Give a server a new member address\" in the guide \"k3s \
                      operations\"."
                 );
-                let summary = format!("Server {name} can't reach its own member address");
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                let summary = format!("Server {server} can't reach its own member address");
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            Warning::ServerNotWritten { name, why } => {
-                let summary = format!("Server {name} was not reached");
+            Warning::ServerNotWritten { server, reason } => {
+                let summary = format!("Server {server} was not reached");
                 let detail = format!(
                     "The address translation on the server may be out of date. A later apply brings it up to date. If the server is permanently \
-                     lost, remove it from the configuration. {why}"
+                     lost, remove it from the configuration. {reason}"
                 );
-                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(name))
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            Warning::ServerNotCleanedUp { name, command, why } => {
+            Warning::ServerNotCleanedUp {
+                server,
+                cleanup_command,
+                reason,
+            } => {
                 let detail = format!(
-                    "The server could not be reached. If the machine ever comes back, run there as root:\n\n  {command}\n\nThen reboot the machine. \
-                     Never run that command on a new machine at its address. {why}"
+                    "The server could not be reached. If the machine ever comes back, run there as root:\n\n  {cleanup_command}\n\nThen reboot the machine. \
+                     Never run that command on a new machine at its address. {reason}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
+                Diagnostic::warning(code, format!("Server {server} was not cleaned up"), detail)
             }
-            Warning::ServerOfAnotherCluster { name, other } => {
+            Warning::ServerOfAnotherCluster {
+                server,
+                other_cluster_id,
+            } => {
                 let detail = format!(
-                    "The server belongs to a different cluster with the same name, whose ID is {other}. The files of that cluster were not \
-                        touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
+                    "The server belongs to a different cluster with the same name, whose ID is {other_cluster_id}. The files of that cluster were not \
+                        touched. No action is needed if you expect that cluster on {server}. Otherwise check whether the server's addresses lead to the \
                         right machine."
                 );
-                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
+                Diagnostic::warning(code, format!("Server {server} was left as it is"), detail)
             }
-            Warning::DataKept { name, path } => {
+            Warning::DataKept { server, path } => {
                 let detail = format!(
                     "The database of k3s is in {path} on the server, and local volumes stay in place. The server has left the cluster, and no action is needed. When you no \
-                    longer need that data, delete it on {name} to free the disk space."
+                    longer need that data, delete it on {server} to free the disk space."
                 );
-                Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
+                Diagnostic::warning(code, format!("Data was kept on server {server}"), detail)
             }
         }
     }

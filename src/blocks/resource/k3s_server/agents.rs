@@ -8,7 +8,7 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
 /// The agent token in k3s' long form, which lets an agent verify the servers' CA. The server token has the checksum of that CA.
-pub(super) fn join_token(seen: &K3sInstallation) -> Option<String> {
+pub(super) fn agent_join_token(seen: &K3sInstallation) -> Option<String> {
     let secret = seen.agent_token.as_ref()?.expose();
     let token = match seen
         .join_token
@@ -22,7 +22,7 @@ pub(super) fn join_token(seen: &K3sInstallation) -> Option<String> {
 }
 
 /// Whether the server has another agent token than the configuration, or none.
-pub(super) fn token_differs(prior: &Value, config: &Value) -> bool {
+pub(super) fn agent_token_differs(prior: &Value, config: &Value) -> bool {
     let wanted = config.get(K3S_SERVER.cluster().agent_token());
     wanted.is_unknown()
         || wanted.as_str().map(TokenFingerprint::from_token)
@@ -32,7 +32,7 @@ pub(super) fn token_differs(prior: &Value, config: &Value) -> bool {
 }
 
 /// Plans `agent_join_token`. Refuses a `cluster` that has lost one of the two attributes of its agent token, as in a module's variable with a type.
-pub(super) fn plan(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
+pub(super) fn plan_agent_join_token(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
     let cluster = config.get(K3S_SERVER.cluster());
     let (token, id) = (
         cluster.get(K3S_CLUSTER.agent_token()),
@@ -41,7 +41,7 @@ pub(super) fn plan(prior: &Value, planned: &mut Value, config: &Value) -> Option
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
     let value = if token.is_null() {
         Value::Null
-    } else if token_differs(prior, config) || !same_cluster {
+    } else if agent_token_differs(prior, config) || !same_cluster {
         Value::Unknown
     } else {
         prior.get(K3S_SERVER.agent_join_token()).clone()

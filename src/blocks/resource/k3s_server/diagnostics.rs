@@ -1,6 +1,6 @@
 //! The errors and warnings of a k3s server's create, update and delete.
 
-use super::shared_options::place;
+use super::shared_options::option_path;
 use super::warnings::Warning;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::model::K3sServerModel;
@@ -11,13 +11,13 @@ use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
 use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::Diagnostic;
 
-pub(super) fn not_up(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
+pub(super) fn reconcile_error(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
     let at = match error {
         K3sApplyError::BinaryInstallFailed { .. }
         | K3sApplyError::VersionChangeRefused { .. }
         | K3sApplyError::VersionSkew { .. } => K3S_SERVER.install().to_path(),
         K3sApplyError::SharedOptionsDiffer { differences, .. } => {
-            place(server.config.as_ref(), differences.first().map_or("", |one| one.option))
+            option_path(server.config.as_ref(), differences.first().map_or("", |one| one.option))
         }
         _ => K3S_SERVER.server().to_path(),
     };
@@ -42,8 +42,15 @@ pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcom
     match departed {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::StoppedWithData => None,
         RemovalOutcome::ServerUnreachable { error, .. } => {
-            let command = unit::manual_cleanup_command(&cluster.name);
-            Some(Warning::ServerLeftBehind { server, command, error }.into())
+            let cleanup_command = unit::manual_cleanup_command(&cluster.name);
+            Some(
+                Warning::FilesLeftOnServer {
+                    server,
+                    cleanup_command,
+                    error,
+                }
+                .into(),
+            )
         }
         RemovalOutcome::BlockedByMounts(mounts) => {
             let state = "k3s is stopped there, and has left its cluster. All its files are still there.";

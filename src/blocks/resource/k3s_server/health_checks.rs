@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 
 use super::warnings::Warning;
-use super::{Decoded, ETCD_QUERY_TIMEOUT, K3sServerResource};
+use super::{DecodedK3sServer, ETCD_QUERY_TIMEOUT, K3sServerResource};
 use crate::backend::k3s::etcd_client::{borrow_certificate, read_client_certificate};
 use crate::backend::k3s::server::damage::cluster_health_checks;
 use crate::backend::k3s::server::flannel;
@@ -25,7 +25,7 @@ impl K3sServerResource {
     pub(super) async fn check_health(
         &self,
         state: &mut Value,
-        decoded: &Decoded,
+        decoded: &DecodedK3sServer,
         host: &Host,
         seen: &K3sInstallation,
     ) -> Diagnostics {
@@ -42,7 +42,7 @@ impl K3sServerResource {
             let server = &decoded.server.server;
             diagnostics.push(Warning::SecretsNotEncrypted { server }.into());
         }
-        let Some(all) = &decoded.translation else {
+        let Some(all) = &decoded.address_translation else {
             return diagnostics;
         };
         let tls = match seen.is_running() {
@@ -52,11 +52,11 @@ impl K3sServerResource {
         let Some(tls) = tls else {
             return diagnostics;
         };
-        let etcd_client = EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls))
+        let etcd_client = EtcdClient::new(&self.connections, &decoded.etcd_cluster, &decoded.topology, Some(tls))
             .with_address_translation(all);
         let of_cluster = cluster_health_checks(
             &self.connections,
-            (&decoded.etcd, &decoded.server.cluster.name),
+            (&decoded.etcd_cluster, &decoded.server.cluster.name),
             &etcd_client,
         );
         let server = &decoded.server.server;
@@ -77,7 +77,12 @@ impl K3sServerResource {
         }
         let answered = async {
             let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
-            InitialResponses::query(&self.connections.session(decoded.etcd.token()), api, ETCD_QUERY_TIMEOUT).await
+            InitialResponses::query(
+                &self.connections.session(decoded.etcd_cluster.token()),
+                api,
+                ETCD_QUERY_TIMEOUT,
+            )
+            .await
         };
         let answered = match seen.is_running() {
             true => answered.await,
@@ -114,20 +119,26 @@ impl K3sServerResource {
                 ServiceState::HasCopiedData.write_to(state);
             }
             let advice = of_cluster.data_repair_advice(server, &damage).await;
-            diagnostics.push(Warning::MemberNotItself { server, advice }.into());
+            diagnostics.push(Warning::MemberHasWrongData { server, advice }.into());
         }
         diagnostics
     }
 }
 
 /// Whether k3s has to restart for `flannel-iface`, and the warning about that option.
-pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &K3sInstallation) -> (bool, Option<Diagnostic>) {
+pub(super) fn check_flannel_interface(
+    decoded: &DecodedK3sServer,
+    seen: &K3sInstallation,
+) -> (bool, Option<Diagnostic>) {
     let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
-    let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
+    let configuration = seen.configuration.as_deref().unwrap_or(&decoded.config_file_text);
     let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
     if seen.is_running() && wanted != interfaces.written_flannel_iface.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
-        return (true, Some(Warning::Restarts { server, options }.into()));
+        return (
+            true,
+            Some(Warning::RestartsForDerivedOptions { server, options }.into()),
+        );
     }
     let unset = flannel::needed_interface(&decoded.server, configuration, interfaces).filter(|_| wanted.is_none());
     (
@@ -137,47 +148,54 @@ pub(super) fn check_flannel_interface(decoded: &Decoded, seen: &K3sInstallation)
 }
 
 /// A warning if certificates expire soon. Those of etcd that have expired have their own.
-pub(super) fn certificate_expiry_warning(decoded: &Decoded, seen: &K3sInstallation) -> Option<Diagnostic> {
+pub(super) fn certificate_expiry_warning(decoded: &DecodedK3sServer, seen: &K3sInstallation) -> Option<Diagnostic> {
     let expiring = seen
         .expiring_certificates
         .filter(|_| seen.is_running() && seen.expired_certificates.is_empty())?;
-    let (server, date) = (
+    let (server, expiry_date) = (
         &decoded.server.server,
         OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
             .ok()?
             .date(),
     );
     Some(match expiring.restart_did_not_renew && !seen.restart_pending {
-        true => Warning::CertificatesNotRenewed { server, date }.into(),
-        false => Warning::CertificatesExpire { server, date }.into(),
+        true => Warning::CertificatesNotRenewed { server, expiry_date }.into(),
+        false => Warning::CertificatesExpire { server, expiry_date }.into(),
     })
 }
 
 /// A warning if another user can have root run something else than k3s.
-fn writable_binary_warning(decoded: &Decoded, seen: &K3sInstallation) -> Option<Diagnostic> {
-    let loose = seen.non_root_writable_path.as_ref()?;
+fn writable_binary_warning(decoded: &DecodedK3sServer, seen: &K3sInstallation) -> Option<Diagnostic> {
+    let writable_path = seen.non_root_writable_path.as_ref()?;
     let server = &decoded.server.server;
-    Some(Warning::ProgramWritable { server, loose }.into())
+    Some(Warning::BinaryWritableByOthers { server, writable_path }.into())
 }
 
 /// A warning that the program was replaced by other means.
 pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
     let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
-    let from_host = server
+    let is_preinstalled = server
         .install
         .as_ref()
         .is_some_and(|install| install.host_path.is_some());
-    Warning::ProgramReplaced {
-        name,
+    Warning::BinaryReplaced {
+        server: name,
         binary,
-        from_host,
+        is_preinstalled,
     }
     .into()
 }
 
 /// A warning before k3s goes to another minor version.
 pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
-    let (before, after) = irreversible_upgrade(from, to)?;
+    let (old_version, new_version) = irreversible_upgrade(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
-    Some(Warning::NoWayBack { cluster, before, after }.into())
+    Some(
+        Warning::IrreversibleUpgrade {
+            cluster,
+            old_version,
+            new_version,
+        }
+        .into(),
+    )
 }

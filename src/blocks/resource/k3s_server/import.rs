@@ -1,6 +1,6 @@
 //! Import of a k3s server that this provider made and that no state knows of any more.
 
-use super::{K3sServerResource, decoded, refine};
+use super::{K3sServerResource, decode_server, plan_attributes};
 use crate::backend::k3s::server::model;
 use crate::blocks::import::k3s::read_cluster;
 use crate::blocks::import::{import_error_with_code, import_id, member_import_response};
@@ -13,7 +13,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 impl K3sServerResource {
-    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+    pub(super) async fn import_server(&self, request: &ImportRequest) -> ImportResponse {
         member_import_response(self.read_state_from_server(request).await)
     }
 
@@ -42,16 +42,16 @@ impl K3sServerResource {
             on_destroy: "keep_data"
         });
         let mut diagnostics = Diagnostics::new();
-        let Some(plain) = decoded(&state, &mut diagnostics) else {
+        let Some(plain) = decode_server(&state, &mut diagnostics) else {
             return Err(diagnostics);
         };
-        let further = model::infer_user_config(&options, &plain.configuration);
+        let further = model::infer_user_config(&options, &plain.config_file_text);
         if !further.is_empty() {
             let further = further.into_iter().map(|(option, value)| (option, value.into()));
             state.set(K3S_SERVER.config(), Value::Map(further.collect()));
         }
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
-        let (state, diagnostics) = refine(&Value::Null, state);
+        let (state, diagnostics) = plan_attributes(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);
         }

@@ -4,7 +4,7 @@ mod agents;
 mod diagnostics;
 mod health_checks;
 mod import;
-mod object;
+mod ownership;
 mod plan;
 pub(crate) mod refusals;
 mod schema;
@@ -55,14 +55,14 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use object::MEMBERS;
-use plan::refine;
-use state::{observed, state_after_apply};
+use ownership::RESOURCE_TYPE;
+use plan::plan_attributes;
+use state::{state_after_apply, write_observed_attributes};
 use warnings::Warning;
 
-const CREATE: Duration = Duration::from_secs(600);
-const DELETE: Duration = Duration::from_secs(120);
-const READ: Duration = Duration::from_secs(20);
+const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(600);
+const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a refresh waits for an answer of etcd's.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -71,14 +71,14 @@ pub struct K3sServerResource {
 }
 
 /// A server with what follows from it.
-struct Decoded {
+struct DecodedK3sServer {
     server: K3sServerModel,
     topology: Topology,
-    translation: Option<AddressTranslation>,
-    etcd: ClusterModel,
-    configuration: String,
-    url: String,
-    private_url: String,
+    address_translation: Option<AddressTranslation>,
+    etcd_cluster: ClusterModel,
+    config_file_text: String,
+    api_url: String,
+    private_api_url: String,
 }
 
 impl K3sServerResource {
@@ -87,14 +87,14 @@ impl K3sServerResource {
         Self { connections }
     }
 
-    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
         let request = match MemberApplyRequest::new(&self.connections, request) {
             Ok(request) => request,
             Err(refused) => return *refused,
         };
         let (prior, planned, config) = (&request.prior, &request.planned, &request.config);
         let mut diagnostics = Diagnostics::new();
-        let Some(mut decoded) = decoded(planned, &mut diagnostics) else {
+        let Some(mut decoded) = decode_server(planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
                 "The plan of the k3s server can't be read",
                 "A value of the k3s server is still unknown during the apply.",
@@ -125,9 +125,9 @@ impl K3sServerResource {
             connections: &self.connections,
             server: &decoded.server,
             topology: &decoded.topology,
-            translation: decoded.translation.as_ref(),
-            as_etcd_cluster: &decoded.etcd,
-            configuration: &decoded.configuration,
+            translation: decoded.address_translation.as_ref(),
+            as_etcd_cluster: &decoded.etcd_cluster,
+            configuration: &decoded.config_file_text,
             token: token.as_ref(),
             agent_token: agent_token.as_ref(),
             cluster_size: ordering::cluster_size(prior, planned),
@@ -135,7 +135,7 @@ impl K3sServerResource {
             ownership_claim: &request.ownership_claim,
             prior_version: prior.known(K3S_SERVER.running_version()),
             expected_binary_and_checksum: planned.known(K3S_SERVER.binary()).zip(sum),
-            planned_restart: plan::restart(prior, planned),
+            planned_restart: plan::planned_restart(prior, planned),
         };
         let thing = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
         let (state, diagnostics) = match request
@@ -152,8 +152,11 @@ impl K3sServerResource {
             }
             Err(error) => {
                 let may_wait = error.own_server_is_unreachable() && !self.connections.is_stop_requested();
-                let Some(state) = state::unreached(prior, planned).filter(|_| may_wait) else {
-                    let (cluster, error) = (&decoded.server.cluster, diagnostics::not_up(&decoded.server, &error));
+                let Some(state) = state::state_if_postponable(prior, planned).filter(|_| may_wait) else {
+                    let (cluster, error) = (
+                        &decoded.server.cluster,
+                        diagnostics::reconcile_error(&decoded.server, &error),
+                    );
                     let session = self.connections.session(cluster.id());
                     return request.failure_response(shrinking::add_voter_count_to_errors(
                         error.into(),
@@ -162,7 +165,7 @@ impl K3sServerResource {
                     ));
                 };
                 let (server, error) = (&decoded.server.server, error.to_string());
-                let warning = Warning::MemberNotChanged { server, error }.into();
+                let warning = Warning::UpdatePostponed { server, error }.into();
                 (
                     state,
                     request.postponed_change_warning((decoded.server.cluster.id(), server), warning),
@@ -178,19 +181,19 @@ impl K3sServerResource {
 
     async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
         let mut diagnostics = Diagnostics::new();
-        let Some(decoded) = decoded(&state, &mut diagnostics) else {
+        let Some(decoded) = decode_server(&state, &mut diagnostics) else {
             return (state, diagnostics);
         };
-        state.set(K3S_SERVER.private_url(), decoded.private_url.as_str());
+        state.set(K3S_SERVER.private_url(), decoded.private_api_url.as_str());
         let name = &decoded.server.server;
         let unknown = |error: &dyn std::fmt::Display| {
             let error = error.to_string();
-            Diagnostics::from(Diagnostic::from(Warning::MemberNotObserved { name, error }))
+            Diagnostics::from(Diagnostic::from(Warning::MemberNotObserved { server: name, error }))
         };
         let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
         };
-        let host = match self.connections.connect(server, READ, false).await {
+        let host = match self.connections.connect(server, READ_TIMEOUT, false).await {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;
@@ -209,7 +212,7 @@ impl K3sServerResource {
         if seen.was_never_installed() {
             return (Value::Null, diagnostics);
         }
-        observed(&mut state, &decoded, &seen);
+        write_observed_attributes(&mut state, &decoded, &seen);
         if seen.is_running() && seen.binary_checksum_differs(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.write_to(&mut state);
             diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
@@ -266,11 +269,11 @@ impl K3sServerResource {
 }
 
 /// Reads a plan or state. `None` while something is unknown, or where there are errors.
-fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
+fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sServer> {
     let cluster = block.get(K3S_SERVER.cluster());
     let at = K3S_SERVER.cluster().to_path();
     let topology = cluster_model::topology(cluster, &at, diagnostics)?;
-    let translation = match cluster_model::has_embedded_etcd(cluster)? {
+    let address_translation = match cluster_model::has_embedded_etcd(cluster)? {
         true => {
             let addresses = cluster.get(K3S_CLUSTER.addresses());
             // Single addresses that are unknown get stand-ins here. `refine` leaves unknown what follows from them.
@@ -305,20 +308,20 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
             return None;
         }
     };
-    let [url, private_url] = [
+    let [api_url, private_api_url] = [
         place.public_ip().unwrap_or(place.private_address),
         place.private_address,
     ]
     .map(|address| format!("https://{}", std::net::SocketAddr::new(address, API_PORT)));
-    let configuration = model::render_config(&server, &topology, translation.as_ref())?;
-    Some(Decoded {
-        etcd: server.cluster.as_etcd_cluster(),
+    let config_file_text = model::render_config(&server, &topology, address_translation.as_ref())?;
+    Some(DecodedK3sServer {
+        etcd_cluster: server.cluster.as_etcd_cluster(),
         server,
         topology,
-        translation,
-        configuration,
-        url,
-        private_url,
+        address_translation,
+        config_file_text,
+        api_url,
+        private_api_url,
     })
 }
 
@@ -341,7 +344,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        self.take_over(&request).await
+        self.import_server(&request).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -349,7 +352,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let (mut planned, mut diagnostics) = refine(&request.prior, request.planned);
+        let (mut planned, mut diagnostics) = plan_attributes(&request.prior, request.planned);
         // Servers that are to be there have their cluster stay.
         if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
             self.connections.session(id).plans.record_cluster_stays();
@@ -363,7 +366,7 @@ impl Resource for K3sServerResource {
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
-        diagnostics.extend(agents::plan(&request.prior, &mut planned, config));
+        diagnostics.extend(agents::plan_agent_join_token(&request.prior, &mut planned, config));
         let known = |block: &Value| {
             let needed = [
                 K3S_SERVER.server().untyped(),
@@ -371,7 +374,7 @@ impl Resource for K3sServerResource {
                 K3S_SERVER.config().untyped(),
             ];
             let known = needed.iter().all(|name| block.get(name).is_wholly_known());
-            known.then(|| decoded(block, &mut Diagnostics::new())).flatten()
+            known.then(|| decode_server(block, &mut Diagnostics::new())).flatten()
         };
         diagnostics.append(server_change::refuse_move_to_other_server(
             self.name(),
@@ -396,9 +399,14 @@ impl Resource for K3sServerResource {
         }
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
-            diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
-            let changes_shared = |before: &Decoded| {
-                model::parse_shared_options(&before.configuration) != model::parse_shared_options(&now.configuration)
+            diagnostics.append(shared_options::check_shared_options(
+                &self.connections,
+                before.as_ref(),
+                &now,
+            ));
+            let changes_shared = |before: &DecodedK3sServer| {
+                model::parse_shared_options(&before.config_file_text)
+                    != model::parse_shared_options(&now.config_file_text)
             };
             if now.server.has_embedded_etcd() && before.as_ref().is_some_and(changes_shared) {
                 let (session, change) = (
@@ -412,15 +420,15 @@ impl Resource for K3sServerResource {
                     change,
                 ));
             }
-            let new_token = agents::token_differs(&request.prior, config);
+            let new_token = agents::agent_token_differs(&request.prior, config);
             let of_restart = plan::derived_options_restart_warning(&request.prior, &planned, &now, new_token);
             let of_families = plan::dual_stack_error(before.as_ref(), &now);
             diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
         diagnostics.append(volumes::plan_warning(&request.prior, &planned));
-        let (private, twice) = MEMBERS.plan_create_or_keep(&self.connections, &request.prior, request.private);
+        let (private, twice) = RESOURCE_TYPE.plan_create_or_keep(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
-        let private = volumes::noted(&request.prior, &planned, private);
+        let private = volumes::with_keep_data_flag(&request.prior, &planned, private);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -430,7 +438,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, mut diagnostics) = MEMBERS.plan_delete(&self.connections, prior, &private).await;
+        let (private, mut diagnostics) = RESOURCE_TYPE.plan_delete(&self.connections, prior, &private).await;
         diagnostics.append(volumes::delete_warning(prior));
         (private.encode(), diagnostics)
     }
@@ -448,17 +456,17 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), CREATE);
-        self.carry_out(request, within).await
+        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), CREATE);
-        self.carry_out(request, within).await
+        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
+        let timeout = timeouts::get_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (cluster_plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
         let mut diagnostics = Diagnostics::new();
         let (cluster, allowed) = (
@@ -467,7 +475,7 @@ impl Resource for K3sServerResource {
         );
         if let Some(refusal) = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await {
             diagnostics.push(refusal);
-        } else if let Some(mut decoded) = decoded(&request.prior, &mut diagnostics) {
+        } else if let Some(mut decoded) = decode_server(&request.prior, &mut diagnostics) {
             if private.has_flag(PrivateFlag::ReplacementKeepsData) {
                 decoded.server.on_destroy = None;
             }
@@ -477,7 +485,7 @@ impl Resource for K3sServerResource {
                 DeleteReason::PermanentRemoval
             };
             let owner = match reason {
-                DeleteReason::PermanentRemoval => self.owner(&decoded, &private).await,
+                DeleteReason::PermanentRemoval => self.check_ownership(&decoded, &private).await,
                 DeleteReason::Replacement => Owner::ThisObject,
             };
             if owner != Owner::ThisObject {
@@ -493,8 +501,8 @@ impl Resource for K3sServerResource {
                 connections: &self.connections,
                 server: &decoded.server,
                 topology: &decoded.topology,
-                translation: decoded.translation.as_ref(),
-                as_etcd_cluster: &decoded.etcd,
+                translation: decoded.address_translation.as_ref(),
+                as_etcd_cluster: &decoded.etcd_cluster,
             };
             let delete = DeleteRequest {
                 reason,
@@ -519,10 +527,10 @@ impl Resource for K3sServerResource {
         if private.has_flag(PrivateFlag::PlannedCreate)
             && object.is_none()
             && diagnostics.has_errors()
-            && let Some(decoded) = decoded(&request.prior, &mut Diagnostics::new())
+            && let Some(decoded) = decode_server(&request.prior, &mut Diagnostics::new())
         {
             // The plan for one that is tainted does not get its private state.
-            object = self.belongs_to(&decoded).await;
+            object = self.recorded_owner(&decoded).await;
         }
         ApplyResponse::deleted(request.prior, PrivateState::for_object(object).encode(), diagnostics)
     }

@@ -2,7 +2,7 @@
 
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
-use super::{Decoded, decoded};
+use super::{DecodedK3sServer, decode_server};
 use crate::backend::k3s::server::apply_context::PlannedRestart;
 use crate::backend::k3s::server::{binary, install, model};
 use crate::config::model::service_state::ServiceState;
@@ -11,13 +11,13 @@ use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     ServiceState::Running.write_to(&mut planned);
     let known =
         planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
     let decoded = if known && planned.known(K3S_SERVER.server()).is_some() {
-        decoded(&planned, &mut diagnostics)
+        decode_server(&planned, &mut diagnostics)
     } else {
         None
     };
@@ -54,7 +54,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             version => text(&version).map_or(Value::Unknown, Value::from),
         },
     );
-    planned.set(K3S_SERVER.member_address(), member_address(prior, &planned));
+    planned.set(K3S_SERVER.member_address(), planned_member_address(prior, &planned));
     match decoded {
         Some(decoded) => {
             let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
@@ -66,10 +66,10 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             let address = planned.get(K3S_SERVER.member_address());
             match address.is_unknown() || planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
                 true => planned.set(K3S_SERVER.configuration(), Value::Unknown),
-                false => planned.set(K3S_SERVER.configuration(), decoded.configuration),
+                false => planned.set(K3S_SERVER.configuration(), decoded.config_file_text),
             }
-            planned.set(K3S_SERVER.private_url(), decoded.private_url.as_str());
-            planned.set(K3S_SERVER.url(), decoded.url.as_str());
+            planned.set(K3S_SERVER.private_url(), decoded.private_api_url.as_str());
+            planned.set(K3S_SERVER.url(), decoded.api_url.as_str());
         }
         None => {
             for name in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
@@ -89,22 +89,22 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
 }
 
 /// The value of this server's entry in the cluster's `servers`.
-fn own_server(block: &Value) -> &Value {
+fn own_server_entry(block: &Value) -> &Value {
     let name = block.known(K3S_SERVER.server()).unwrap_or_default();
     block.get(K3S_SERVER.cluster().servers()).entry(name)
 }
 
 /// The address in `url` and `kubeconfig`.
 fn api_address(block: &Value) -> &Value {
-    match own_server(block).get(SERVER.public_address()) {
-        Value::Null => own_server(block).get(SERVER.private_address()),
+    match own_server_entry(block).get(SERVER.public_address()) {
+        Value::Null => own_server_entry(block).get(SERVER.private_address()),
         public => public,
     }
 }
 
 /// The cluster's plan has no addresses while those of other servers are unknown. A server that stays in its place keeps its own.
-fn member_address(prior: &Value, planned: &Value) -> Value {
-    let [before, after] = [prior, planned].map(|block| own_server(block).get(SERVER.private_address()));
+fn planned_member_address(prior: &Value, planned: &Value) -> Value {
+    let [before, after] = [prior, planned].map(|block| own_server_entry(block).get(SERVER.private_address()));
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
     match (
         planned.get(K3S_SERVER.cluster().addresses()),
@@ -119,7 +119,7 @@ fn member_address(prior: &Value, planned: &Value) -> Value {
     }
 }
 
-pub(super) fn restart(prior: &Value, planned: &Value) -> PlannedRestart {
+pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart {
     let [before, after] =
         [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
     if !prior.is_null() && before != after {
@@ -132,23 +132,23 @@ pub(super) fn restart(prior: &Value, planned: &Value) -> PlannedRestart {
 }
 
 /// Refuses ranges of two address families, unless k3s has run with them.
-pub(super) fn dual_stack_error(before: Option<&Decoded>, now: &Decoded) -> Option<Diagnostic> {
-    let of = |decoded: &Decoded, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
+pub(super) fn dual_stack_error(before: Option<&DecodedK3sServer>, now: &DecodedK3sServer) -> Option<Diagnostic> {
+    let of = |decoded: &DecodedK3sServer, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
     let option = ["cluster-cidr", "service-cidr"].into_iter().find(|option| {
         let ranges = of(now, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
         ranges.is_some() && before.is_none_or(|before| of(before, option) != ranges)
     })?;
-    Some(K3sServerRefusal::DualStack { option }.into())
+    Some(K3sServerRefusal::DualStackUnsupported { option }.into())
 }
 
 /// Warns of a restart for options that the user has not written into `config`: they follow from the cluster.
 pub(super) fn derived_options_restart_warning(
     prior: &Value,
     planned: &Value,
-    now: &Decoded,
+    now: &DecodedK3sServer,
     has_new_agent_token: bool,
 ) -> Option<Diagnostic> {
-    let mut options = model::changed_options(prior.known(K3S_SERVER.configuration())?, &now.configuration);
+    let mut options = model::changed_options(prior.known(K3S_SERVER.configuration())?, &now.config_file_text);
     let is_users = |option: &String| {
         let was = prior.get(K3S_SERVER.config()).entry(option).as_str();
         was != now
@@ -165,5 +165,5 @@ pub(super) fn derived_options_restart_warning(
         options.push(agent_token);
     }
     let server = &now.server.server;
-    (!options.is_empty()).then(|| Warning::Restarts { server, options }.into())
+    (!options.is_empty()).then(|| Warning::RestartsForDerivedOptions { server, options }.into())
 }

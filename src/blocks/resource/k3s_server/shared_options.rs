@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Decoded;
+use super::DecodedK3sServer;
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s::server::model::parse_shared_options;
@@ -14,7 +14,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
 /// Where the configuration has an option, or would have it.
-pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
+pub(super) fn option_path(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
     let at = K3S_SERVER.config().to_path();
     match config.is_some_and(|config| config.contains_key(option)) {
         true => at.key(option),
@@ -23,22 +23,26 @@ pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> 
 }
 
 /// Compares what is planned with what was before, and with what is planned for the other servers.
-pub(super) fn check(connections: &Connections, before: Option<&Decoded>, now: &Decoded) -> Diagnostics {
-    let own = parse_shared_options(&now.configuration);
-    let others = connections.exchange_shared_options(&key(&now.server.cluster), &now.server.server, &own);
-    compare(
+pub(super) fn check_shared_options(
+    connections: &Connections,
+    before: Option<&DecodedK3sServer>,
+    now: &DecodedK3sServer,
+) -> Diagnostics {
+    let own = parse_shared_options(&now.config_file_text);
+    let others = connections.exchange_shared_options(&cluster_key(&now.server.cluster), &now.server.server, &own);
+    compare_shared_options(
         &now.server.server,
         now.server.config.as_ref(),
         &own,
         before
-            .map(|before| parse_shared_options(&before.configuration))
+            .map(|before| parse_shared_options(&before.config_file_text))
             .as_ref(),
         &others,
     )
 }
 
 /// Identifies the cluster in plans, even before it has an ID.
-fn key(cluster: &K3sClusterModel) -> String {
+fn cluster_key(cluster: &K3sClusterModel) -> String {
     let addresses = cluster.servers.values().map(|server| {
         let public = server.public_address.as_deref().unwrap_or_default();
         format!("{}|{public}", server.private_address)
@@ -49,7 +53,7 @@ fn key(cluster: &K3sClusterModel) -> String {
     }
 }
 
-fn compare(
+fn compare_shared_options(
     server: &str,
     config: Option<&BTreeMap<String, String>>,
     own: &SharedOptions,
@@ -57,29 +61,38 @@ fn compare(
     others: &BTreeMap<String, SharedOptions>,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = |difference: &OptionDifference| place(config, difference.option);
+    let at = |difference: &OptionDifference| option_path(config, difference.option);
     for one in before.map(|before| own.immutable_changes(before)).into_iter().flatten() {
-        let refusal = K3sServerRefusal::FixedOptionChanged { server, one: &one };
+        let refusal = K3sServerRefusal::ImmutableOptionChanged {
+            server,
+            difference: &one,
+        };
         diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
-    if let Some((other, differences)) = others
+    if let Some((other_server, differences)) = others
         .iter()
-        .map(|(other, theirs)| (other, own.differences(theirs)))
+        .map(|(other_server, theirs)| (other_server, own.differences(theirs)))
         .find(|(_, differences)| !differences.is_empty())
     {
         for one in differences {
-            let refusal = K3sServerRefusal::OptionsDiffer {
+            let refusal = K3sServerRefusal::SharedOptionsDiffer {
                 server,
-                other,
-                one: &one,
+                other_server,
+                difference: &one,
             };
             diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
         }
     }
     for one in before.map(|before| own.differences(before)).into_iter().flatten() {
         let warning = match one.option {
-            "flannel-backend" => Warning::FlannelBackendChanged { server, one: &one },
-            "secrets-encryption" if one.own_value == "false" => Warning::SecretsEncryptionEnded { server, one: &one },
+            "flannel-backend" => Warning::FlannelBackendChanged {
+                server,
+                difference: &one,
+            },
+            "secrets-encryption" if one.own_value == "false" => Warning::SecretsEncryptionDisabled {
+                server,
+                difference: &one,
+            },
             _ => continue,
         };
         diagnostics.push(Diagnostic::from(warning).at(at(&one)));
@@ -88,7 +101,7 @@ fn compare(
         options.has_value("flannel-backend", "vxlan") && options.has_value("flannel-external-ip", "true")
     };
     if is_open(own) && !before.is_some_and(is_open) {
-        diagnostics.push(Diagnostic::from(Warning::FlannelUnencrypted).at(place(config, "flannel-backend")));
+        diagnostics.push(Diagnostic::from(Warning::FlannelUnencrypted).at(option_path(config, "flannel-backend")));
     }
     diagnostics
 }
@@ -98,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences_are_named_where_they_are_written() {
+    fn a_differing_option_is_reported_at_its_attribute() {
         let config = |option: &str, value: &str| BTreeMap::from([(option.to_owned(), value.to_owned())]);
         let of = |config: &BTreeMap<String, String>| {
             let options = config.iter().map(|(name, value)| (name.clone(), vec![value.clone()]));
@@ -108,17 +121,17 @@ mod tests {
         let others = BTreeMap::from([("a1".to_owned(), nothing.clone())]);
 
         let changed = config("service-cidr", "10.96.0.0/16");
-        let said = compare("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
+        let said = compare_shared_options("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
         let said: Vec<&Diagnostic> = said.iter().collect();
         assert_eq!(said.len(), 1, "{said:?}");
         assert_eq!(said[0].path, Some(Path::from_attribute("config").key("service-cidr")));
         assert_eq!(said[0].code, Some("k3s-fixed-option-changed"));
 
         let differs = config("flannel-backend", "host-gw");
-        let said = compare("b1", Some(&differs), &of(&differs), None, &others);
+        let said = compare_shared_options("b1", Some(&differs), &of(&differs), None, &others);
         assert!(said.has_errors() && said.iter().count() == 1);
         // A server that is planned later has not written it.
-        let said = compare(
+        let said = compare_shared_options(
             "b1",
             None,
             &nothing,
@@ -127,9 +140,9 @@ mod tests {
         );
         assert!(said.has_errors() && said.iter().all(|one| one.path == Some(Path::from_attribute("config"))));
 
-        let said = compare("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
+        let said = compare_shared_options("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
         assert!(!said.has_errors() && said.iter().count() == 1, "a warning");
-        let said = compare(
+        let said = compare_shared_options(
             "b1",
             None,
             &of(&config("flannel-external-ip", "true")),
@@ -137,6 +150,6 @@ mod tests {
             &BTreeMap::new(),
         );
         assert!(said.iter().any(|one| one.code == Some("flannel-unencrypted")));
-        assert!(compare("b1", None, &nothing, Some(&nothing), &others).is_empty());
+        assert!(compare_shared_options("b1", None, &nothing, Some(&nothing), &others).is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! Builds the state of a k3s server.
 
-use super::{Decoded, agents};
+use super::{DecodedK3sServer, agents};
 use crate::backend::k3s::server::apply_context::K3sServerOutcome;
 use crate::backend::k3s::server::install::K3sInstallation;
 use crate::config::model::cluster_reference;
@@ -11,7 +11,7 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
 /// Writes the observed state into the attributes.
-pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &K3sInstallation) {
+pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sServer, seen: &K3sInstallation) {
     let service = match seen.service_state() {
         unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
@@ -23,10 +23,10 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &K3sInstallat
         let here = format!("https://127.0.0.1:{API_PORT}");
         state.set(
             K3S_SERVER.kubeconfig(),
-            kubeconfig.expose().replace(&here, &decoded.url),
+            kubeconfig.expose().replace(&here, &decoded.api_url),
         );
     }
-    state.set(K3S_SERVER.agent_join_token(), agents::join_token(seen));
+    state.set(K3S_SERVER.agent_join_token(), agents::agent_join_token(seen));
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
@@ -37,14 +37,14 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &K3sInstallat
 }
 
 /// The state of a server that was brought up.
-pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &K3sServerOutcome) -> Value {
+pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: &K3sServerOutcome) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
     let sum = state.get(K3S_SERVER.binary_sha256()).clone();
     state.set(K3S_SERVER.binary_sha256(), up.binary.checksum.clone());
-    observed(&mut state, decoded, &up.installation);
+    write_observed_attributes(&mut state, decoded, &up.installation);
     // Values that the plan left unchanged must stay unchanged.
     for (name, before) in [
         (K3S_SERVER.join_token(), token),
@@ -66,7 +66,7 @@ pub(super) fn state_after_apply(planned: Value, decoded: &Decoded, up: &K3sServe
 
 /// The state after a change that did not reach the server. None if the change is to more than its knowledge of the others. The next refresh that reaches it
 /// finds its previous options, and the plan shows them.
-pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
+pub(super) fn state_if_postponable(prior: &Value, planned: &Value) -> Option<Value> {
     let name = planned.known(K3S_SERVER.server())?;
     let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
     let may_differ = [
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_the_others_alone_may_wait() {
+    fn only_a_change_of_other_servers_can_be_postponed() {
         let block = |others: i64, address: &str, config: &str| {
             let servers = Value::object([("a1", address.into()), ("b1", others.into())]);
             Value::object([
@@ -112,10 +112,14 @@ mod tests {
         let before = block(1, "x", "");
         let mut planned = block(2, "x", "");
         planned.set("binary", Value::Unknown);
-        let state = unreached(&before, &planned).expect("it may wait");
+        let state = state_if_postponable(&before, &planned).expect("it may wait");
         assert_eq!(state, block(2, "x", ""));
-        assert_eq!(unreached(&before, &block(2, "y", "")), None, "its own address");
-        assert_eq!(unreached(&before, &block(2, "x", "z")), None, "its options");
-        assert_eq!(unreached(&Value::Null, &planned), None, "a new server");
+        assert_eq!(
+            state_if_postponable(&before, &block(2, "y", "")),
+            None,
+            "its own address"
+        );
+        assert_eq!(state_if_postponable(&before, &block(2, "x", "z")), None, "its options");
+        assert_eq!(state_if_postponable(&Value::Null, &planned), None, "a new server");
     }
 }

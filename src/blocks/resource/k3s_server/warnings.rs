@@ -11,27 +11,27 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "upgrade-irreversible")]
-    NoWayBack {
+    IrreversibleUpgrade {
         cluster: &'a str,
-        before: String,
-        after: String,
+        old_version: String,
+        new_version: String,
     },
     FlannelUnencrypted,
     FlannelBackendChanged {
         server: &'a str,
-        one: &'a OptionDifference,
+        difference: &'a OptionDifference,
     },
     #[strum(serialize = "secrets-encryption-disabled")]
-    SecretsEncryptionEnded {
+    SecretsEncryptionDisabled {
         server: &'a str,
-        one: &'a OptionDifference,
+        difference: &'a OptionDifference,
     },
     MemberNotObserved {
-        name: &'a str,
+        server: &'a str,
         error: String,
     },
     #[strum(serialize = "member-data-invalid")]
-    MemberNotItself {
+    MemberHasWrongData {
         server: &'a str,
         advice: String,
     },
@@ -39,19 +39,19 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "k3s-certificates-expire")]
     CertificatesExpire {
         server: &'a str,
-        date: Date,
+        expiry_date: Date,
     },
     #[strum(serialize = "k3s-certificates-not-renewed")]
     CertificatesNotRenewed {
         server: &'a str,
-        date: Date,
+        expiry_date: Date,
     },
     #[strum(serialize = "k3s-volumes-deleted")]
     VolumesDeleted {
         server: &'a str,
     },
     #[strum(serialize = "k3s-restarts")]
-    Restarts {
+    RestartsForDerivedOptions {
         server: &'a str,
         options: Vec<String>,
     },
@@ -63,25 +63,25 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
     },
     #[strum(serialize = "program-writable")]
-    ProgramWritable {
+    BinaryWritableByOthers {
         server: &'a str,
-        loose: &'a str,
+        writable_path: &'a str,
     },
     #[strum(serialize = "program-replaced")]
-    ProgramReplaced {
-        name: &'a str,
+    BinaryReplaced {
+        server: &'a str,
         binary: &'a str,
-        from_host: bool,
+        is_preinstalled: bool,
     },
     #[strum(serialize = "member-not-changed")]
-    MemberNotChanged {
+    UpdatePostponed {
         server: &'a str,
         error: String,
     },
     #[strum(serialize = "server-left-behind")]
-    ServerLeftBehind {
+    FilesLeftOnServer {
         server: &'a str,
-        command: String,
+        cleanup_command: String,
         error: String,
     },
 }
@@ -104,33 +104,38 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(K3S_SERVER.on_destroy())
             }
-            Warning::CertificatesExpire { server, date } => {
+            Warning::CertificatesExpire { server, expiry_date } => {
                 let detail = format!(
-                    "A certificate of k3s on server {server} is valid only until {date}, and k3s renews its certificates only when it starts. \
+                    "A certificate of k3s on server {server} is valid only until {expiry_date}, and k3s renews its certificates only when it starts. \
                      `terraform apply` restarts the servers one at a time, and their pods keep running."
                 );
                 let summary = format!("k3s on server {server} restarts to renew its certificates");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
             }
-            Warning::CertificatesNotRenewed { server, date } => {
+            Warning::CertificatesNotRenewed { server, expiry_date } => {
                 let detail = format!(
-                    "A certificate of k3s on server {server} is valid only until {date}, and the last restart did not renew it. So no further restart is \
+                    "A certificate of k3s on server {server} is valid only until {expiry_date}, and the last restart did not renew it. So no further restart is \
                      planned. Check the server's clock, and run `k3s certificate check` there. If a CA expires, see `k3s certificate rotate-ca` in the \
                      documentation of k3s. Then change `restart_triggers`, and apply."
                 );
                 let summary = format!("k3s on server {server} did not renew its certificates");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
             }
-            Warning::NoWayBack { cluster, before, after } => {
+            Warning::IrreversibleUpgrade {
+                cluster,
+                old_version,
+                new_version,
+            } => {
                 let detail = format!(
-                    "k3s {before} may not start on data that {after} has written, so this provider refuses a downgrade. Take a snapshot of the \
+                    "k3s {old_version} may not start on data that {new_version} has written, so this provider refuses a downgrade. Take a snapshot of the \
                      cluster before you apply. The servers are upgraded one at a time."
                 );
-                let summary =
-                    format!("Cluster {cluster} can't be downgraded from k3s {after} to {before} after this upgrade");
+                let summary = format!(
+                    "Cluster {cluster} can't be downgraded from k3s {new_version} to {old_version} after this upgrade"
+                );
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
             }
-            Warning::Restarts { server, options } => {
+            Warning::RestartsForDerivedOptions { server, options } => {
                 let detail = format!(
                     "The provider derives these k3s options from the cluster and the server, and their values change: {}. The servers restart one at a \
                      time, and their pods keep running. No action is needed.",
@@ -166,19 +171,19 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::FlannelBackendChanged { server, one } => {
+            Warning::FlannelBackendChanged { server, difference } => {
                 let advice = "The servers restart one at a time, and the provider deletes the interface of the previous backend on each. Until then, pods \
                      on nodes with different backends can't reach each other. Agents need the same: after the apply, stop k3s on each agent, run `ip link \
                      delete flannel.1` after VXLAN or `ip link delete flannel-wg` after WireGuard, and start k3s again. With WireGuard across networks, \
                      each agent also needs its public address as `node-external-ip`.";
-                option_change_warning(code, server, one, advice)
+                option_change_warning(code, server, difference, advice)
             }
-            Warning::SecretsEncryptionEnded { server, one } => {
+            Warning::SecretsEncryptionDisabled { server, difference } => {
                 let advice = "Without this option, k3s can't read secrets that are still encrypted. First run `k3s secrets-encrypt disable`. \
                      Follow the further steps in the documentation of k3s. Then apply this change.";
-                option_change_warning(code, server, one, advice)
+                option_change_warning(code, server, difference, advice)
             }
-            Warning::MemberNotObserved { name, error } => {
+            Warning::MemberNotObserved { server: name, error } => {
                 let detail = format!("Keeping the last known state. {error}");
                 Diagnostic::warning(
                     code,
@@ -186,7 +191,7 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::MemberNotItself { server, advice } => {
+            Warning::MemberHasWrongData { server, advice } => {
                 let summary = format!("The etcd of k3s on server {server} has a different member's data");
                 Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
             }
@@ -195,20 +200,20 @@ impl From<Warning<'_>> for Diagnostic {
                     start again with the previous token. Write the new token into `token` or `token_wo`, and apply. The servers restart one at a time.";
                 Diagnostic::warning(code, "The token of k3s was rotated", detail)
             }
-            Warning::ProgramWritable { server, loose } => {
+            Warning::BinaryWritableByOthers { server, writable_path } => {
                 let detail = format!(
-                    "k3s runs as root, but a different user can change its binary ({loose}). So k3s will not be started again, not even at the next \
+                    "k3s runs as root, but a different user can change its binary ({writable_path}). So k3s will not be started again, not even at the next \
                      boot. Make the binary and the directories above it writable only by root (`chown root:root`, `chmod go-w`)."
                 );
                 let summary = format!("A user other than root can change k3s on server {server}");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.install())
             }
-            Warning::ProgramReplaced {
-                name,
+            Warning::BinaryReplaced {
+                server: name,
                 binary,
-                from_host,
+                is_preinstalled,
             } => {
-                let next = match from_host {
+                let next = match is_preinstalled {
                     true => {
                         "The next apply restarts k3s with the new binary, or refuses the binary if it does not match `sha256`."
                     }
@@ -221,7 +226,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail)
                     .at(K3S_SERVER.install())
             }
-            Warning::MemberNotChanged { server, error } => {
+            Warning::UpdatePostponed { server, error } => {
                 let summary = format!("k3s on server {server} was not changed");
                 let detail = format!(
                     "The server could not be reached, so its k3s options do not list the cluster's current servers yet. Apply again when the server \
@@ -229,10 +234,14 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
             }
-            Warning::ServerLeftBehind { server, command, error } => {
+            Warning::FilesLeftOnServer {
+                server,
+                cleanup_command,
+                error,
+            } => {
                 let detail = format!(
                     "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there as \
-                     root:\n\n  {command}\n\nThen reboot the machine. Never run that command on a new machine at its address. The data of k3s \
+                     root:\n\n  {cleanup_command}\n\nThen reboot the machine. Never run that command on a new machine at its address. The data of k3s \
                      stays in {DEFAULT_DATA_DIR}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("The files of k3s stay on server {server}"), detail)

@@ -27,9 +27,9 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
-const KIND: &str = "key";
+const ENTITY_KIND: &str = "key";
 /// How often a change is tried while other writers get in between.
-const ATTEMPTS: usize = 5;
+const MAX_WRITE_ATTEMPTS: usize = 5;
 
 pub struct KeyResource {
     connections: Arc<Connections>,
@@ -45,9 +45,9 @@ impl KeyResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let thing = AccessEntity::from_block(KIND, state);
+        let thing = AccessEntity::from_block(ENTITY_KIND, state);
         let (there, private) = tokio::try_join!(
-            api.get_key_entry(key(state), REFRESH_TIMEOUT),
+            api.get_key_entry(key_name(state), REFRESH_TIMEOUT),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         let Some(there) = there else { return Ok(None) };
@@ -55,19 +55,19 @@ impl KeyResource {
         let private = PrivateState::decode(&private).with_flag(PrivateFlag::StoresExactValue);
         let private = private.with_flag_set_to(before.has_flag(PrivateFlag::ValueIsBase64), PrivateFlag::ValueIsBase64);
         Ok(Some((
-            value::refreshed(state.clone(), &there, &before)?,
+            value::refreshed_state(state.clone(), &there, &before)?,
             private.encode(),
         )))
     }
 
-    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut written = None;
         let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
-            written = Some(write::write(api, &request, claim).await?);
+            written = Some(write::write_key_and_claim(api, &request, claim).await?);
             Ok(())
         };
-        let what = format!("The key {}", key(&request.planned));
-        let named = (KIND, what.as_str(), KEY.key().to_path());
+        let what = format!("The key {}", key_name(&request.planned));
+        let named = (ENTITY_KIND, what.as_str(), KEY.key().to_path());
         let mut response = updating::create_or_update(&self.connections, named, &request, work).await;
         if response.diagnostics.has_errors() {
             response.private = request.private;
@@ -83,7 +83,7 @@ impl KeyResource {
             .diagnostics
             .extend(written.into_iter().flat_map(|written| written.warnings));
         let private = PrivateState::decode(&response.private)
-            .with_flag_set_to(value::is_exact(&request), PrivateFlag::StoresExactValue)
+            .with_flag_set_to(value::planned_value_is_exact(&request), PrivateFlag::StoresExactValue)
             .with_flag_set_to(
                 !request.config.get(KEY.value_base64()).is_null(),
                 PrivateFlag::ValueIsBase64,
@@ -96,8 +96,8 @@ impl KeyResource {
         let api = &TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        let thing = AccessEntity::from_block(KIND, prior);
-        for _ in 0..ATTEMPTS {
+        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
+        for _ in 0..MAX_WRITE_ATTEMPTS {
             let noted = thing.read_owner_record(api).await?.map_or(0, |note| note.revision);
             if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
                 return Ok(());
@@ -105,7 +105,7 @@ impl KeyResource {
             if thing.is_being_replaced(private) {
                 return Ok(thing.leave_to_successor(api).await?);
             }
-            let both = [(key(prior), None), (thing.claim_key(), None)];
+            let both = [(key_name(prior), None), (thing.claim_key(), None)];
             if api
                 .compare_and_swap(&[(thing.claim_key(), noted)], &both, REFRESH_TIMEOUT)
                 .await?
@@ -118,7 +118,7 @@ impl KeyResource {
     }
 }
 
-fn key(block: &Value) -> &str {
+fn key_name(block: &Value) -> &str {
     block.known(KEY.key()).unwrap_or_default()
 }
 
@@ -154,36 +154,36 @@ impl Resource for KeyResource {
 
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let prior = request.prior.clone();
-        value::plan(&prior, &request.config, &mut request.planned);
+        value::plan_value_base64(&prior, &request.config, &mut request.planned);
         let revision = match ApplyReason::from_plan(&prior, &request.planned, &request.private) {
             ApplyReason::OnlyClusterAttributeChanged | ApplyReason::OwnershipLost => prior.get(KEY.revision()).clone(),
             ApplyReason::Create | ApplyReason::ArgumentsChanged | ApplyReason::ClusterDataReplaced => Value::Unknown,
         };
         request.planned.set(KEY.revision(), revision);
-        plan_resource(&self.connections, KIND, request)
+        plan_resource(&self.connections, ENTITY_KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        plan_destroy(&self.connections, KIND, prior, &private).await
+        plan_destroy(&self.connections, ENTITY_KIND, prior, &private).await
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
-        let what = format!("The key {}", key(&request.state));
+        let what = format!("The key {}", key_name(&request.state));
         refresh_response(&self.connections, &what, request, found).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_key(&request.prior, &request.private).await;
-        let what = format!("The key {}", key(&request.prior));
-        delete_response(&self.connections, (KIND, &what), request, outcome).await
+        let what = format!("The key {}", key_name(&request.prior));
+        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
     }
 }

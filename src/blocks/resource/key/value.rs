@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::key;
+use super::key_name;
 use crate::blocks::access::{AccessError, error_diagnostic};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{KEY, decode_base64};
@@ -15,7 +15,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
-fn bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
+fn value_bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
     block
         .known(text)
         .map(Into::into)
@@ -23,17 +23,17 @@ fn bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Ve
 }
 
 /// The value that plans and the state show.
-pub(super) fn shown(block: &Value) -> Option<Vec<u8>> {
-    bytes(block, KEY.value(), KEY.value_base64())
+pub(super) fn public_value(block: &Value) -> Option<Vec<u8>> {
+    value_bytes(block, KEY.value(), KEY.value_base64())
 }
 
-pub(super) fn secret(config: &Value) -> Option<Vec<u8>> {
-    bytes(config, KEY.value_wo(), KEY.value_base64_wo())
+pub(super) fn write_only_value(config: &Value) -> Option<Vec<u8>> {
+    value_bytes(config, KEY.value_wo(), KEY.value_base64_wo())
 }
 
 /// Whether the planned value may be written. With `ignore_changes` it comes from the state, where an earlier provider may have altered it.
-pub(super) fn is_exact(request: &ApplyRequest) -> bool {
-    shown(&request.planned) == shown(&request.config)
+pub(super) fn planned_value_is_exact(request: &ApplyRequest) -> bool {
+    public_value(&request.planned) == public_value(&request.config)
         || PrivateState::decode(&request.private).has_flag(PrivateFlag::StoresExactValue)
 }
 
@@ -49,7 +49,11 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
                       Terraform does not store a secret, so only its version shows a change.";
         return Some(Diagnostic::error("A key needs exactly one value", detail).at(KEY.value()));
     }
-    let refusal = check_size(key(config), &secret(config).or_else(|| shown(config))?).err()?;
+    let refusal = check_size(
+        key_name(config),
+        &write_only_value(config).or_else(|| public_value(config))?,
+    )
+    .err()?;
     Some(error_diagnostic("The key's value is too large", &refusal).at(KEY.value()))
 }
 
@@ -62,7 +66,7 @@ pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
 }
 
 /// Plans `value_base64` where the configuration has none. A configuration has no value at all if `ignore_changes` gave it the null of the state.
-pub(super) fn plan(prior: &Value, config: &Value, planned: &mut Value) {
+pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Value) {
     if config.get(KEY.value_base64()).is_null() {
         let has_none = [KEY.value(), KEY.value_wo(), KEY.value_base64_wo()]
             .iter()
@@ -77,8 +81,12 @@ pub(super) fn plan(prior: &Value, config: &Value, planned: &mut Value) {
 }
 
 /// A secret stays out of the state. Its drift is another revision, and shows as a version that is missing.
-pub(super) fn refreshed(mut state: Value, there: &KeyEntry, private: &PrivateState) -> Result<Value, AccessError> {
-    let known = shown(&state);
+pub(super) fn refreshed_state(
+    mut state: Value,
+    there: &KeyEntry,
+    private: &PrivateState,
+) -> Result<Value, AccessError> {
+    let known = public_value(&state);
     let is_secret = !state.get(KEY.value_wo_version()).is_null()
         || (known.is_none() && !private.has_flag(PrivateFlag::JustImported));
     if is_secret {
@@ -88,7 +96,7 @@ pub(super) fn refreshed(mut state: Value, there: &KeyEntry, private: &PrivateSta
             state.set(KEY.value(), Value::Null);
         }
     } else {
-        let too_large = || AccessRefusal::KeysTooLarge(format!("the key {:?}", key(&state)));
+        let too_large = || AccessRefusal::KeysTooLarge(format!("the key {:?}", key_name(&state)));
         let value = there.value.as_deref().ok_or_else(too_large)?;
         // The configuration's own spelling stays, also with escape sequences.
         if known.as_deref() != Some(value) {
@@ -114,12 +122,12 @@ mod tests {
         Value::Map(named.collect())
     }
 
-    fn read(state: &[(&str, Value)], value: &[u8], private: &PrivateState) -> [Option<String>; 2] {
+    fn refreshed_text_and_base64(state: &[(&str, Value)], value: &[u8], private: &PrivateState) -> [Option<String>; 2] {
         let there = KeyEntry {
             value: Some(value.to_vec()),
             mod_revision: 7,
         };
-        let state = refreshed(block(state), &there, private).unwrap();
+        let state = refreshed_state(block(state), &there, private).unwrap();
         ["value", "value_base64"].map(|name| state.get(name).as_str().map(str::to_owned))
     }
 
@@ -128,24 +136,27 @@ mod tests {
         let (plain, none) = (|text: &str| [Some(text.to_owned()), None], PrivateState::default());
         let encoded = |text: &str| [None, Some(text.to_owned())];
         let old = [("value", "old".into())];
-        assert_eq!(read(&old, b"a\r\n", &none), plain("a\r\n"));
-        assert_eq!(read(&old, b"\xff", &none), encoded("/w=="));
-        assert_eq!(read(&old, b"\x1b", &none), encoded("Gw=="));
-        assert_eq!(read(&[("value", "\u{1b}".into())], b"\x1b", &none), plain("\u{1b}"));
-        let binary = [("value_base64", "/w\r\n".into())];
-        assert_eq!(read(&binary, b"\xff", &none), encoded("/w\r\n"));
-        assert_eq!(read(&binary, b"a", &none), plain("a"));
+        assert_eq!(refreshed_text_and_base64(&old, b"a\r\n", &none), plain("a\r\n"));
+        assert_eq!(refreshed_text_and_base64(&old, b"\xff", &none), encoded("/w=="));
+        assert_eq!(refreshed_text_and_base64(&old, b"\x1b", &none), encoded("Gw=="));
         assert_eq!(
-            read(&binary, b"a", &none.clone().with_flag(PrivateFlag::ValueIsBase64)),
+            refreshed_text_and_base64(&[("value", "\u{1b}".into())], b"\x1b", &none),
+            plain("\u{1b}")
+        );
+        let binary = [("value_base64", "/w\r\n".into())];
+        assert_eq!(refreshed_text_and_base64(&binary, b"\xff", &none), encoded("/w\r\n"));
+        assert_eq!(refreshed_text_and_base64(&binary, b"a", &none), plain("a"));
+        assert_eq!(
+            refreshed_text_and_base64(&binary, b"a", &none.clone().with_flag(PrivateFlag::ValueIsBase64)),
             encoded("YQ==")
         );
-        assert_eq!(read(&[], b"hush", &none), [None, None]);
+        assert_eq!(refreshed_text_and_base64(&[], b"hush", &none), [None, None]);
         let switched = [("value", "old".into()), ("value_wo_version", 1.into())];
-        assert_eq!(read(&switched, b"hush", &none), [None, None]);
+        assert_eq!(refreshed_text_and_base64(&switched, b"hush", &none), [None, None]);
     }
 
     #[test]
-    fn a_key_has_one_value_that_can_be_read_back() {
+    fn a_key_needs_exactly_one_value_within_the_size_limit() {
         let version = ("value_wo_version", Value::from(1));
         assert!(validate(&block(&[("value_base64", "".into())])).is_none());
         assert!(validate(&block(&[("value_base64_wo", "YQ==".into()), version.clone()])).is_none());

@@ -1,6 +1,6 @@
 //! Writes a key. Its value and the note of its owner change in one transaction. So if both have the same revision, Terraform wrote the value.
 
-use super::{ATTEMPTS, key, value};
+use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::access::claims::{EntityClaim, OwnerRecord};
 use crate::blocks::access::updating::{ApplyReason, cluster_data_was_replaced};
 use crate::blocks::access::warnings::AccessWarning;
@@ -14,23 +14,24 @@ use crate::fleet::run_notes::PlanEvent;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-pub(super) struct Written {
+pub(super) struct WriteOutcome {
     /// The revision for the state. `None` if the key does not have the planned value: the next refresh then finds the drift, also of a secret.
     pub revision: Option<i64>,
     pub warnings: Diagnostics,
 }
 
-pub(super) async fn write(
+pub(super) async fn write_key_and_claim(
     api: &MemberApi,
     request: &ApplyRequest,
     claim: &mut EntityClaim<'_>,
-) -> Result<Written, AccessError> {
-    let (key, occasion) = (key(&request.planned), occasion(request));
-    let secret = value::secret(&request.config);
+) -> Result<WriteOutcome, AccessError> {
+    let (key, occasion) = (key_name(&request.planned), change_trigger(request));
+    let secret = value::write_only_value(&request.config);
     let is_secret = secret.is_some();
-    let wanted = secret.or_else(|| value::shown(&request.planned).filter(|_| value::is_exact(request)));
+    let wanted =
+        secret.or_else(|| value::public_value(&request.planned).filter(|_| value::planned_value_is_exact(request)));
     let (note_key, object) = (claim.entity().claim_key().to_owned(), claim.object().to_string());
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_WRITE_ATTEMPTS {
         let (there, note) = tokio::try_join!(
             api.get_key_entry(key, REFRESH_TIMEOUT),
             claim.entity().read_owner_record(api)
@@ -47,13 +48,13 @@ pub(super) async fn write(
             Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => ObservedKey::SameValue,
             Some(_) => ObservedKey::DifferentValue,
         };
-        let owner = owner(claim, note.as_ref(), there.as_ref());
+        let owner = key_owner(claim, note.as_ref(), there.as_ref());
         let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
         let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
         let mut warnings = Vec::new();
         let step = decide_key_step(occasion, found, owner);
         match (step, &wanted) {
-            (KeyStep::RefuseForeignKey, _) => return Err(foreign(request, is_secret).into()),
+            (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
             (KeyStep::WriteValueAndClaim, Some(wanted)) => {
                 value::check_size(key, wanted)?;
@@ -86,15 +87,15 @@ pub(super) async fn write(
             .into_iter()
             .map(|warning| Diagnostic::from(warning).at(KEY.key()))
             .collect();
-        return Ok(Written { revision, warnings });
+        return Ok(WriteOutcome { revision, warnings });
     }
     Err(AccessRefusal::KeyContended.into())
 }
 
 /// A value that only changes its form, such as from base64 to text, is no new value.
-fn occasion(request: &ApplyRequest) -> ChangeTrigger {
+fn change_trigger(request: &ApplyRequest) -> ChangeTrigger {
     let (prior, planned) = (&request.prior, &request.planned);
-    let is_new = value::shown(prior) != value::shown(planned)
+    let is_new = value::public_value(prior) != value::public_value(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
     match ApplyReason::from_plan(prior, planned, &request.private) {
         ApplyReason::Create => ChangeTrigger::Create,
@@ -104,7 +105,7 @@ fn occasion(request: &ApplyRequest) -> ChangeTrigger {
     }
 }
 
-fn owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<&KeyEntry>) -> KeyOwner {
+fn key_owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<&KeyEntry>) -> KeyOwner {
     let Some(note) = note.filter(|note| note.owner.is_some()) else {
         return KeyOwner::Unclaimed;
     };
@@ -123,12 +124,12 @@ fn owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<&Key
 }
 
 /// An import would show a secret in the plan.
-fn foreign(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
-    let (key, cluster) = (key(&request.planned), request.planned.known(KEY.cluster().name()));
+fn key_exists_refusal(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
+    let (key, cluster) = (key_name(&request.planned), request.planned.known(KEY.cluster().name()));
     let advice = match is_secret {
         true => format!(
             "Choose a different key. Or, to replace the existing value with your secret, run `{}` on a server of the cluster, and apply again",
-            manual_commands::removal_command(cluster.unwrap_or_default(), super::KIND, key)
+            manual_commands::removal_command(cluster.unwrap_or_default(), super::ENTITY_KIND, key)
         ),
         false => "Import it (`terraform import`) to manage it, or choose a different key".to_owned(),
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::refusals::MemberBlockRefusal;
-use super::{MemberResource, READ, drift};
+use super::{MemberResource, READ_TIMEOUT, drift};
 use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
 use crate::backend::etcd::member::parts::configuration::client_listen_addresses;
 use crate::backend::etcd::member::parts::old_service::data_dir_after_adopted_member;
@@ -33,11 +33,11 @@ impl MemberResource {
         let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
             return Diagnostics::new();
         };
-        if !(is_new || drift::awaits_hand_over(prior)) {
+        if !(is_new || drift::is_adoption_not_begun(prior)) {
             return Diagnostics::new();
         }
         // Both plans have to choose the same directory, so the first one asks the imported server if the planned one is not known yet.
-        let Some((server, host)) = self.connect_to_first_known([planned, prior]).await else {
+        let Some((server, host)) = self.connect_to_first_known_server([planned, prior]).await else {
             return Diagnostics::new();
         };
         if is_new {
@@ -55,26 +55,26 @@ impl MemberResource {
             ClusterName::parse(name),
         ) {
             (Some(chosen), ..) if wanted.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
-            (None, Ok((old, _)), Ok(name)) => return hand_over(&server.name, &name, sight, &old, planned, wanted),
+            (None, Ok((old, _)), Ok(name)) => return plan_hand_over(&server.name, &name, sight, &old, planned, wanted),
             _ => {}
         }
         Diagnostics::new()
     }
 
-    async fn connect_to_first_known(&self, blocks: [&Value; 2]) -> Option<(ServerModel, Host)> {
+    async fn connect_to_first_known_server(&self, blocks: [&Value; 2]) -> Option<(ServerModel, Host)> {
         let server: ServerModel = blocks.into_iter().find_map(|block| {
             let server = block
                 .get(MEMBER.cluster().servers())
                 .entry(block.known(MEMBER.server())?);
             from_value(server).ok().filter(|_| server.is_wholly_known())
         })?;
-        let host = self.connections.connect(&server, READ, false).await.ok()?;
+        let host = self.connections.connect(&server, READ_TIMEOUT, false).await.ok()?;
         Some((server, host))
     }
 }
 
 /// Plans a hand-over that has not begun. `wanted` is the configuration's `data_dir`.
-fn hand_over(
+fn plan_hand_over(
     server: &str,
     cluster: &ClusterName,
     sight: ObservedForeignService,
@@ -84,24 +84,30 @@ fn hand_over(
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
     match sight.data_dir.choose_destination(cluster, wanted.as_str()) {
-        Err(why) => findings.push(MemberBlockRefusal::AdoptionDataUnplaced { server, why }.into()),
+        Err(reason) => findings.push(MemberBlockRefusal::AdoptionDataDirUnusable { server, reason }.into()),
         Ok(place) if wanted.is_null() => planned.set(MEMBER.data_dir(), place),
         Ok(_) => {}
     }
-    let commands = sight
+    let repair_commands = sight
         .etc_dir_permissions
         .as_ref()
         .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
-    findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
+    findings.extend(repair_commands.map(|repair_commands| {
+        MemberBlockRefusal::AdoptionEtcDirUnusable {
+            server,
+            repair_commands,
+        }
+        .into()
+    }));
     findings.extend(check_lost_options(server, &old.config, planned));
     findings.extend(lost_revocations_error(server, old, planned));
     let paths = sight.data_dir.path.as_deref().zip(planned.known(MEMBER.data_dir()));
-    let (moves, settings) = (paths.filter(|(from, to)| from != to), &sight.extra_unit_settings);
+    let (data_dir_move, dropped_unit_settings) = (paths.filter(|(from, to)| from != to), &sight.extra_unit_settings);
     findings.push(
-        Warning::AdoptionFirstSteps {
+        Warning::AdoptionNeedsPreparation {
             server,
-            moves,
-            settings,
+            data_dir_move,
+            dropped_unit_settings,
         }
         .into(),
     );
@@ -123,18 +129,19 @@ fn check_lost_options(server: &str, old: &BTreeMap<String, String>, planned: &Va
     let config = planned.get(MEMBER.config());
     let is_kept =
         |key: &str| !config.entry(key).is_null() || (key == METRICS_OPTION && !planned.get(MEMBER.metrics()).is_null());
-    let line = |(key, value): (&String, &String)| format!("\n    {} = {}", quoted(key), quoted(value));
-    let lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
+    let line =
+        |(key, value): (&String, &String)| format!("\n    {} = {}", hcl_string_literal(key), hcl_string_literal(value));
+    let config_lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
     match config {
-        _ if lines.is_empty() => None,
+        _ if config_lines.is_empty() => None,
         Value::Unknown => None,
-        Value::Null => Some(MemberBlockRefusal::AdoptionOptionsLost { server, lines }.into()),
-        _ => Some(Warning::AdoptionOptionsLeftOut { server, lines }.into()),
+        Value::Null => Some(MemberBlockRefusal::AdoptionOptionsLost { server, config_lines }.into()),
+        _ => Some(Warning::AdoptionOptionsLeftOut { server, config_lines }.into()),
     }
 }
 
 /// A string of Terraform's language.
-fn quoted(text: &str) -> String {
+fn hcl_string_literal(text: &str) -> String {
     serde_json::Value::from(text)
         .to_string()
         .replace("${", "$${")
@@ -163,12 +170,12 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
         return None;
     }
     if peers_open && everywhere && !topology.has_several_networks() {
-        let public = server.public_address.as_ref()?.to_string();
+        let public_address = server.public_address.as_ref()?.to_string();
         return Some(
             MemberBlockRefusal::AdoptionOpensPeerPort {
                 server: name,
                 listener: peers,
-                public,
+                public_address,
             }
             .into(),
         );
@@ -193,22 +200,22 @@ fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diag
         url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)
     };
     let socket = |url: &ListenUrl| SocketAddr::new(url.ip_address().unwrap_or(server.loopback_address()), url.port);
-    let closed: Vec<SocketAddr> = old
+    let closed_listeners: Vec<SocketAddr> = old
         .listen_client_urls
         .iter()
         .filter(|url| !stays(url))
         .map(socket)
         .collect();
-    let remaining = new
+    let remaining_listeners = new
         .iter()
         .map(|address| (*address, server.client_port).into())
         .collect();
     let server = server.name.as_str();
-    (!closed.is_empty()).then(|| {
+    (!closed_listeners.is_empty()).then(|| {
         Warning::AdoptionClosesListeners {
             server,
-            closed,
-            remaining,
+            closed_listeners,
+            remaining_listeners,
         }
         .into()
     })
@@ -218,27 +225,33 @@ fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diag
 fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
     let tls = planned.get(MEMBER.cluster().tls());
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
-    let files = &old.revocation_lists;
-    (!files.is_empty() && !is_decided).then(|| MemberBlockRefusal::AdoptionRevocationsLost { server, files }.into())
+    let revocation_list_files = &old.revocation_lists;
+    (!revocation_list_files.is_empty() && !is_decided).then(|| {
+        MemberBlockRefusal::AdoptionRevocationsLost {
+            server,
+            revocation_list_files,
+        }
+        .into()
+    })
 }
 
 /// Warns of what another installation of etcd can do to the data and the binary of a member. `is_there`: the data is in `data_dir` already.
 pub(super) fn other_installation_warnings(
     installation: &OtherInstallation,
     block: &Value,
-    is_there: bool,
+    data_is_there: bool,
 ) -> Vec<Diagnostic> {
     let server = block.known(MEMBER.server()).unwrap_or_default();
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
-    let folder = block
+    let directory = block
         .known(MEMBER.data_dir())
         .and_then(|data_dir| installation.owned_dir_containing(data_dir));
-    let of_data = folder.map(|folder| Warning::DataInOtherInstallationDir {
+    let of_data = directory.map(|directory| Warning::DataInOtherInstallationDir {
         server,
         cluster,
-        folder,
-        is_package: installation.has_package && folder == PACKAGE_DATA_DIR,
-        is_there,
+        directory,
+        belongs_to_package: installation.has_package && directory == PACKAGE_DATA_DIR,
+        data_is_there,
     });
     let path = block.known(MEMBER.binary().host_path());
     let of_binary = path
@@ -283,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_opens_without_tls_is_named() {
+    fn a_port_that_opens_without_tls_is_reported() {
         let code = |listens: &str, networks: [&str; 2], has_public: bool| {
             let server = |name: &str, network: &str, last: u8| Server {
                 name: ServerName::parse(name).unwrap(),

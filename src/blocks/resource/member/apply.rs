@@ -6,11 +6,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::diagnostics::{explain, not_dialled, unverified};
+use super::diagnostics::{others_not_verified_warning, peers_not_dialed_warning, reconcile_error};
 use super::model::MemberModel;
 use super::state::state_after_apply;
 use super::warnings::{Warning, degraded_health_warning};
-use super::{MemberResource, decoded, drift, moved, own_data, plan, program, side_services, snapshots};
+use super::{
+    MemberResource, address_changes, decode_member, drift, expected_binary, plan, side_services, snapshots,
+    tokenless_data,
+};
 use crate::backend::etcd::member::apply_context::MemberApply;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::MemberOutcome;
@@ -29,38 +32,46 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 impl MemberResource {
     pub(super) async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
-        let change = match Change::decode(&self.connections, request, within) {
+        let change = match MemberChange::decode(&self.connections, request, within) {
             Ok(change) => change,
             Err(refused) => return *refused,
         };
-        change.announce();
-        let keys = self.keys(&change.request.config, change.member());
+        change.announce_incoming_member();
+        let keys = self.ca_keys(&change.request.config, change.member());
         let mut bring_up = change.member_apply(&keys);
-        match change.run(&mut bring_up).await {
+        match change.run_with_claim(&mut bring_up).await {
             Ok(up) => {
-                let alarms = self.alarms_once_up(&change, &bring_up, &up).await;
-                change.succeeded(&bring_up, &up, alarms)
+                let alarms = self.alarm_warnings_after_apply(&change, &bring_up, &up).await;
+                change.success_response(&bring_up, &up, alarms)
             }
-            Err(error @ MemberApplyError::Interrupted { is_running: true }) => change.interrupted(&error),
-            Err(error) if change.can_be_postponed(&error) => change.postponed(&error),
+            Err(error @ MemberApplyError::Interrupted { is_running: true }) => change.interrupted_response(&error),
+            Err(error) if change.can_be_postponed(&error) => change.postponed_response(&error),
             Err(error) => {
                 let (member, prior) = (change.member(), &change.request.prior);
                 let (session, servers) = (
                     self.connections.session(member.cluster.token()),
                     member.cluster.servers.len(),
                 );
-                let errors =
-                    shrinking::add_voter_count_to_errors(explain(member, prior, &error).into(), &session, servers);
+                let errors = shrinking::add_voter_count_to_errors(
+                    reconcile_error(member, prior, &error).into(),
+                    &session,
+                    servers,
+                );
                 change.request.failure_response(errors)
             }
         }
     }
 
-    async fn alarms_once_up(&self, change: &Change<'_>, bring_up: &MemberApply<'_>, up: &MemberOutcome) -> Diagnostics {
+    async fn alarm_warnings_after_apply(
+        &self,
+        change: &MemberChange<'_>,
+        bring_up: &MemberApply<'_>,
+        up: &MemberOutcome,
+    ) -> Diagnostics {
         match bring_up.etcd_client() {
             // A founder without a quorum has nothing to say yet.
             Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify_peer_connections => {
-                Box::pin(self.alarms_after(&change.decoded, etcd_client, up.status.as_ref())).await
+                Box::pin(self.alarm_warnings(&change.decoded, etcd_client, up.status.as_ref())).await
             }
             _ => Diagnostics::new(),
         }
@@ -68,28 +79,29 @@ impl MemberResource {
 }
 
 /// A decoded request to create or update a member.
-struct Change<'a> {
+struct MemberChange<'a> {
     request: MemberApplyRequest<'a>,
     decoded: DecodedMember,
     deadline: Instant,
 }
 
-impl<'a> Change<'a> {
+impl<'a> MemberChange<'a> {
     fn decode(
         connections: &'a Connections,
         request: ApplyRequest,
         within: Duration,
     ) -> Result<Self, Box<ApplyResponse>> {
         let mut request = MemberApplyRequest::new(connections, request)?;
-        snapshots::refine(&request.config, &mut request.planned);
-        plan::fill_data_dir(&mut request.planned);
+        snapshots::plan_default_directory(&request.config, &mut request.planned);
+        plan::set_default_data_dir(&mut request.planned);
         let (planned, config) = (&request.planned, &request.config);
-        let mut decoded = decoded(planned).map_err(|diagnostics| Box::new(request.failure_response(diagnostics)))?;
+        let mut decoded =
+            decode_member(planned).map_err(|diagnostics| Box::new(request.failure_response(diagnostics)))?;
         if !planned.get(MEMBER.certificate_serials()).is_unknown() {
             // A certificate that has become due since the plan waits for the next one, unless it has expired.
             decoded.member.renew_before = Some("0s".to_owned());
         }
-        snapshots::add_secret(&mut decoded.member, config);
+        snapshots::add_bucket_secret_key(&mut decoded.member, config);
         if let Some(binary) = &mut decoded.member.binary {
             download_password::insert_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
@@ -105,7 +117,7 @@ impl<'a> Change<'a> {
     }
 
     /// Tells the deletes of this process that the server gets a member.
-    fn announce(&self) {
+    fn announce_incoming_member(&self) {
         let session = self.request.connections.session(self.member().cluster.token());
         session.member_changes.announce_incoming(&self.member().server);
     }
@@ -122,12 +134,12 @@ impl<'a> Change<'a> {
             ca_keys,
             verify_peer_connections: self.needs_verification(),
             exists_in_state: !prior.is_null(),
-            prior: own_data::previous(prior, &decoded.member),
+            prior: tokenless_data::prior_member(prior, &decoded.member),
             had_quorum: self.had_quorum(),
-            plan_promised_no_restart: super::restarts::is_ruled_out(&self.request.private),
-            may_have_copied_data: drift::is_copied(prior),
-            expected_binary: program::known(prior, planned),
-            address_changes: moved::moved(&decoded.member, &decoded.topology, prior),
+            plan_promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private),
+            may_have_copied_data: drift::has_copied_data(prior),
+            expected_binary: expected_binary::from_state_and_plan(prior, planned),
+            address_changes: address_changes::detect_address_changes(&decoded.member, &decoded.topology, prior),
             cluster_size: ordering::cluster_size(prior, planned),
             deadline: self.deadline,
             ownership_claim: &self.request.ownership_claim,
@@ -142,7 +154,9 @@ impl<'a> Change<'a> {
         let verified = ServiceState::Running.is_recorded_in(&self.request.prior)
             && !self.request.private.has_flag(PrivateFlag::CreateNotVerified);
         // One that may have joined again is asked who it is now.
-        !verified || self.request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&self.request.prior)
+        !verified
+            || self.request.planned.get(MEMBER.member_id()).is_unknown()
+            || drift::has_copied_data(&self.request.prior)
     }
 
     fn had_quorum(&self) -> bool {
@@ -150,7 +164,7 @@ impl<'a> Change<'a> {
             && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
-    async fn run(&self, bring_up: &mut MemberApply<'_>) -> Result<MemberOutcome, MemberApplyError> {
+    async fn run_with_claim(&self, bring_up: &mut MemberApply<'_>) -> Result<MemberOutcome, MemberApplyError> {
         let thing = member_resource_key(self.member().cluster.token(), &self.member().server);
         self.request
             .run_as_owner(thing, Box::pin(bring_up.run()), |outcome| {
@@ -159,42 +173,57 @@ impl<'a> Change<'a> {
             .await
     }
 
-    fn succeeded(&self, bring_up: &MemberApply<'_>, up: &MemberOutcome, mut diagnostics: Diagnostics) -> ApplyResponse {
+    fn success_response(
+        &self,
+        bring_up: &MemberApply<'_>,
+        up: &MemberOutcome,
+        mut diagnostics: Diagnostics,
+    ) -> ApplyResponse {
         let member = self.member();
-        if let Some(file) = bring_up.earlier_cluster_snapshot.get()
+        if let Some(snapshot_file) = bring_up.earlier_cluster_snapshot.get()
             && self.should_report_once("earlier snapshots")
         {
             let cluster = &member.cluster.name;
-            diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, file }.into());
+            diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file }.into());
         }
-        diagnostics.append(unverified(&member.server, &up.verification.unverified_members));
+        diagnostics.append(others_not_verified_warning(
+            &member.server,
+            &up.verification.unverified_members,
+        ));
         diagnostics.append(degraded_health_warning(
             &member.server,
             &up.verification.health_warnings,
         ));
         // Otherwise the refresh or the plan of this run has warned.
-        if self.request.prior.is_null() || drift::has_reconnect(&self.request.prior) {
-            diagnostics.append(side_services::warnings(
+        if self.request.prior.is_null() || drift::has_reconnect_service_drift(&self.request.prior) {
+            diagnostics.append(side_services::side_service_warnings(
                 &self.decoded,
                 &up.reconnect_service,
                 up.lacks_etcdctl,
                 up.unmounted_snapshot_mount.as_deref(),
             ));
         }
-        diagnostics.append(not_dialled(member, &up.redial_warnings));
-        diagnostics.append(own_data::unconfirmed(&member.server, up.accepted_data));
+        diagnostics.append(peers_not_dialed_warning(member, &up.redial_warnings));
+        diagnostics.append(tokenless_data::unconfirmed_data_warning(
+            &member.server,
+            up.accepted_data,
+        ));
         if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {
-            diagnostics.extend(plan::unknown_release(&self.request.prior, &self.request.planned, arch));
+            diagnostics.extend(plan::unpinned_checksum_warning(
+                &self.request.prior,
+                &self.request.planned,
+                arch,
+            ));
         }
         ApplyResponse {
             state: state_after_apply(&self.request.prior, self.request.planned.clone(), up),
-            private: self.private_after(up.responded_with_quorum).encode(),
+            private: self.private_state_after_apply(up.responded_with_quorum).encode(),
             diagnostics,
         }
     }
 
     /// A running member belongs in the state, and an error would make Terraform replace it.
-    fn interrupted(&self, error: &MemberApplyError) -> ApplyResponse {
+    fn interrupted_response(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.unknown_as_null();
         let issued = self.request.prior.get(MEMBER.certificates_issued()).clone();
         state.set(MEMBER.certificates_issued(), issued);
@@ -202,7 +231,7 @@ impl<'a> Change<'a> {
         ApplyResponse {
             state,
             private: self
-                .private_after(false)
+                .private_state_after_apply(false)
                 .with_flag(PrivateFlag::CreateNotVerified)
                 .encode(),
             diagnostics: Diagnostic::from(Warning::MemberNotVerified { server, error }).into(),
@@ -212,11 +241,11 @@ impl<'a> Change<'a> {
     fn can_be_postponed(&self, error: &MemberApplyError) -> bool {
         error.is_connection_failure()
             && !self.request.connections.is_stop_requested()
-            && plan::only_views_differ(&self.request.prior, &self.request.planned)
+            && plan::only_peer_settings_change(&self.request.prior, &self.request.planned)
     }
 
     /// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
-    fn postponed(&self, error: &MemberApplyError) -> ApplyResponse {
+    fn postponed_response(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.clone();
         for name in [
             MEMBER.certificate_expiry().untyped(),
@@ -226,21 +255,21 @@ impl<'a> Change<'a> {
             state.set(name, self.request.prior.get(name).clone());
         }
         let (server, error) = (&self.member().server, error.to_string());
-        let warning = Warning::MemberNotChanged { server, error }.into();
+        let warning = Warning::UpdatePostponed { server, error }.into();
         let diagnostics = self
             .request
             .postponed_change_warning((self.member().cluster.token(), server), warning);
         ApplyResponse {
             state: state.unknown_as_null(),
             private: self
-                .private_after(false)
+                .private_state_after_apply(false)
                 .with_flag(PrivateFlag::ViewNotWritten)
                 .encode(),
             diagnostics,
         }
     }
 
-    fn private_after(&self, answered: bool) -> PrivateState {
+    fn private_state_after_apply(&self, answered: bool) -> PrivateState {
         self.request
             .ownership_claim
             .private_state()

@@ -7,26 +7,26 @@ use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-const SUITES: &str = "cipher-suites";
-const MAX_VERSION: &str = "tls-max-version";
+const CIPHER_SUITES_OPTION: &str = "cipher-suites";
+const TLS_MAX_VERSION_OPTION: &str = "tls-max-version";
 
 /// A refusal if the member speaks no later TLS than 1.2, and else a warning for its clients.
-pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
+pub(super) fn check_cipher_suites(planned: &Value) -> Option<Diagnostic> {
     let options = planned.get(MEMBER.config());
-    let suites = options.entry(SUITES).as_str()?;
+    let suites = options.entry(CIPHER_SUITES_OPTION).as_str()?;
     let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
     if !has_tls || !suites.contains("_RSA_") || suites.contains("_ECDSA_") {
         return None;
     }
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let lacks_1_3 = matches!(version.major_minor_patch(), (3, 4, ..25) | (3, 5, ..8));
-    let line = format!(
+    let suggested_config_line = format!(
         "\"cipher-suites\" = \"{suites},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384\""
     );
     Some(
-        match lacks_1_3 || options.entry(MAX_VERSION).as_str() == Some("TLS1.2") {
-            true => MemberBlockRefusal::CipherSuitesUnusable { line }.into(),
-            false => Warning::CipherSuitesOnlyRsa { line }.into(),
+        match lacks_1_3 || options.entry(TLS_MAX_VERSION_OPTION).as_str() == Some("TLS1.2") {
+            true => MemberBlockRefusal::CipherSuitesUnusable { suggested_config_line }.into(),
+            false => Warning::CipherSuitesOnlyRsa { suggested_config_line }.into(),
         },
     )
 }
@@ -36,10 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suites_without_ecdsa_are_named_in_the_plan() {
+    fn suites_without_ecdsa_are_reported_in_the_plan() {
         let code = |suites: &str, version: &str| {
             let config = Value::object([("cipher-suites", suites.into())]);
-            check(&Value::object([("config", config), ("version", version.into())])).and_then(|found| found.code)
+            check_cipher_suites(&Value::object([("config", config), ("version", version.into())]))
+                .and_then(|found| found.code)
         };
         let rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         assert_eq!(code(rsa, "3.6.16"), Some("cipher-suites-only-rsa"));

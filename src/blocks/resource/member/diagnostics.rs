@@ -18,24 +18,28 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// Members that were down before this one was changed are not its fault, and not to be passed over.
-pub(super) fn unverified(server: &str, others: &[String]) -> Diagnostics {
-    if others.is_empty() {
+pub(super) fn others_not_verified_warning(server: &str, unverified_members: &[String]) -> Diagnostics {
+    if unverified_members.is_empty() {
         return Diagnostics::new();
     }
-    Diagnostic::from(Warning::OthersNotVerified { server, others }).into()
+    Diagnostic::from(Warning::OtherMembersNotVerified {
+        server,
+        unverified_members,
+    })
+    .into()
 }
 
 /// A warning where a peer that moved could not be dialled at its new address.
-pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics {
-    if left.is_empty() {
+pub(super) fn peers_not_dialed_warning(member: &MemberModel, peer_messages: &[String]) -> Diagnostics {
+    if peer_messages.is_empty() {
         return Diagnostics::new();
     }
     let server = &member.server;
-    Diagnostic::from(Warning::PeersNotDialled { server, left }).into()
+    Diagnostic::from(Warning::MovedPeersNotDialed { server, peer_messages }).into()
 }
 
 /// The error with the attribute that it is about. One that has a `prior` state and was not changed may well be up.
-pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
+pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
     let setting = match error {
         MemberApplyError::Binary(_) => MEMBER.binary().to_path(),
@@ -81,9 +85,9 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
         "is not up"
     };
     let detail = match error {
-        MemberApplyError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
+        MemberApplyError::Refused { refusal, .. } => format!("{error}{}", refusal_advice(member, existed, refusal)),
         // An adoption needs certificates of the old CAs, so no rotation can come before it.
-        _ if error.lacks_ca_key() && !drift::is_to_be_adopted(prior) => {
+        _ if error.lacks_ca_key() && !drift::is_adoption_pending(prior) => {
             format!("{error}.\n\n{} {ADVICE_BEFORE_CA_ROTATION}", Remedy::RotateCas)
         }
         _ => error.to_string(),
@@ -94,7 +98,7 @@ pub(super) fn explain(member: &MemberModel, prior: &Value, error: &MemberApplyEr
 }
 
 /// Where that is on the server which a refusal speaks of, and what the state adds to it.
-fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
+fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
     let (cluster, data) = (&member.cluster.name, member.data_dir());
     match refusal {
         MemberRefusal::ForeignData => format!(" The data directory is {data}."),

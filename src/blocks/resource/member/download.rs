@@ -1,7 +1,7 @@
 //! The plan's check that a server can download etcd. It only warns, since another resource of the same apply may install what is missing.
 
 use super::warnings::Warning;
-use super::{READ, plan};
+use super::{READ_TIMEOUT, plan};
 use crate::backend::etcd::member::binary::tools;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -13,7 +13,11 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
 /// Asks only a machine that has answered in this run. For any other, the plan during the apply asks.
-pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) async fn check_download_tools(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
     let binary = planned.get(MEMBER.binary());
     let downloads = [BINARY.host_path(), BINARY.upload()]
         .iter()
@@ -29,11 +33,17 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
         &ClusterName::parse(planned.known(MEMBER.cluster().name())?).ok()?,
     )
     .ok()?;
-    let host = connections.connect(&server, READ, false).await.ok()?;
-    let missing = tools::missing_download_tools(&host, &version, prior.is_null().then_some(&layout))
+    let host = connections.connect(&server, READ_TIMEOUT, false).await.ok()?;
+    let missing_tools = tools::missing_download_tools(&host, &version, prior.is_null().then_some(&layout))
         .await
         .ok()?;
-    (!missing.is_empty()).then(|| Warning::DownloadToolsMissing { name, missing }.into())
+    (!missing_tools.is_empty()).then(|| {
+        Warning::DownloadToolsMissing {
+            server: name,
+            missing_tools,
+        }
+        .into()
+    })
 }
 
 /// The member's server, if the plan knows which machine that is, and the machine has answered in this run.

@@ -9,39 +9,45 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// Refuses what does not work with it.
-pub(super) fn refuse(planned: &Value, diagnostics: &mut Diagnostics) {
-    refuse_source(planned, diagnostics);
-    refuse_links(planned, diagnostics);
+pub(super) fn check_compatibility(planned: &Value, diagnostics: &mut Diagnostics) {
+    check_source_address(planned, diagnostics);
+    check_links_and_dns_names(planned, diagnostics);
 }
 
 /// etcd 3.4 has only one certificate for both directions, and compares the address that it is shown from with it.
-fn refuse_source(planned: &Value, diagnostics: &mut Diagnostics) {
+fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
     let (Some(server), Some(Ok(version))) = (
         planned.known(MEMBER.server()),
         planned.known(MEMBER.version()).map(Version::parse),
     ) else {
         return;
     };
-    let sources = planned
+    let source_addresses = planned
         .get(MEMBER.cluster().source_addresses())
         .entry(server)
         .as_list()
         .unwrap_or_default();
-    let sources: Vec<&str> = sources.iter().filter_map(Value::as_str).collect();
+    let source_addresses: Vec<&str> = source_addresses.iter().filter_map(Value::as_str).collect();
     let tls = planned.known(MEMBER.cluster().tls().enabled()).unwrap_or(true);
-    if sources.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
+    if source_addresses.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
         return;
     }
-    diagnostics.push(MemberBlockRefusal::VersionRejectsSourceAddress { server, sources }.into());
+    diagnostics.push(
+        MemberBlockRefusal::VersionRejectsSourceAddress {
+            server,
+            source_addresses,
+        }
+        .into(),
+    );
 }
 
 /// etcd 3.4 compares the address that a connection comes from with the certificate. By a link that is the own server's, and one that changes is in no
 /// certificate.
-fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
+fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
     let version = planned.known(MEMBER.version()).map(Version::parse);
     let servers = planned.get(MEMBER.cluster().servers());
     let is_name = |address: &str| matches!(address.parse(), Ok(Address::Name(_)));
-    let why = |server: &Value| {
+    let reason = |server: &Value| {
         let name = server.known(SERVER.public_address()).is_some_and(is_name);
         let linked = server.known(SERVER.outbound_only()) == Some(true);
         linked
@@ -52,10 +58,10 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
         .as_map()
         .into_iter()
         .flatten()
-        .find_map(|(name, server)| Some((name, why(server)?)));
-    if let (Some(Ok(version)), Some((name, why))) = (version, found)
+        .find_map(|(name, server)| Some((name, reason(server)?)));
+    if let (Some(Ok(version)), Some((name, reason))) = (version, found)
         && version.minor() == MinorVersion::V3_4
     {
-        diagnostics.push(MemberBlockRefusal::VersionUnsupportedServer { name, why }.into());
+        diagnostics.push(MemberBlockRefusal::ServerNeedsNewerVersion { server: name, reason }.into());
     }
 }

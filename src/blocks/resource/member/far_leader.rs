@@ -9,7 +9,7 @@ use crate::etcd::api::Status;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The refresh of the nearer member warns, so the command names a member that has just answered.
-pub(super) fn warning(
+pub(super) fn far_leader_warning(
     session: &Session,
     member: &MemberModel,
     status: &Status,
@@ -27,12 +27,12 @@ pub(super) fn warning(
         .iter()
         .filter(|(name, _)| preference.is_among_fastest_leaders(name));
     let networks: BTreeSet<&str> = near_servers.map(|(_, server)| server.network.as_str()).collect();
-    let warning = Warning::LeaderFar {
+    let warning = Warning::LeaderFarFromMajority {
         cluster: &cluster.name,
-        leader: (leader, far),
-        nearer: (&member.server, near),
-        id: status.member_id,
-        networks: preference.preferred_servers.is_empty().then_some(networks),
+        leader_and_round_trip: (leader, far),
+        nearer_and_round_trip: (&member.server, near),
+        nearer_member_id: status.member_id,
+        suggested_networks: preference.preferred_servers.is_empty().then_some(networks),
     };
     session.once_per_run.should_report("leader far").then(|| warning.into())
 }

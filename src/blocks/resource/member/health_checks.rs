@@ -25,13 +25,13 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process that was started a moment ago may take to answer, or to end.
-const STARTING: Duration = Duration::from_secs(5);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of waiting for a process that did not answer at first.
-pub(super) enum Settled {
+pub(super) enum StartupOutcome {
     Responded(Box<InitialResponses>),
     /// It has ended, and systemd starts another one.
-    Ended,
+    Exited,
     Unresponsive,
 }
 
@@ -76,11 +76,11 @@ impl MemberHealthChecks<'_> {
         let server = &self.decoded.member.server;
         let warning = Diagnostic::from(
             match transfer::received_database_bytes(host, &self.decoded.member.cluster.name).await {
-                Some(arrived) => Warning::MemberReceivingDatabase { server, arrived },
-                None => Warning::MemberSilent {
+                Some(received_bytes) => Warning::MemberReceivingDatabase { server, received_bytes },
+                None => Warning::MemberUnresponsive {
                     server,
-                    has_quorum_without: has_quorum.is_some(),
-                    log: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
+                    others_have_quorum: has_quorum.is_some(),
+                    log_tail: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
                         .await
                         .excerpt,
                 },
@@ -119,16 +119,16 @@ impl MemberHealthChecks<'_> {
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
-    pub(super) async fn settles(&self, host: &Host, seen: &ObservedMemberServer) -> Settled {
-        let until = Instant::now() + STARTING;
+    pub(super) async fn wait_for_response_or_exit(&self, host: &Host, seen: &ObservedMemberServer) -> StartupOutcome {
+        let until = Instant::now() + STARTUP_TIMEOUT;
         loop {
             if let Some(answer) = self.query_member(QUERY_TIMEOUT).await {
-                return Settled::Responded(answer);
+                return StartupOutcome::Responded(answer);
             }
             if let Ok(process) = observe::observe_process(host, &self.decoded.layout, QUERY_TIMEOUT).await
                 && process != seen.process
             {
-                return Settled::Ended;
+                return StartupOutcome::Exited;
             }
             if !seen.started_recently
                 || Instant::now() >= until
@@ -138,7 +138,7 @@ impl MemberHealthChecks<'_> {
                     .await
                     .is_err()
             {
-                return Settled::Unresponsive;
+                return StartupOutcome::Unresponsive;
             }
         }
     }
@@ -175,7 +175,7 @@ impl MemberHealthChecks<'_> {
     pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
         let server = &self.decoded.member.server;
         let advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
-        Warning::MemberNotItself { server, advice }.into()
+        Warning::MemberHasWrongData { server, advice }.into()
     }
 
     async fn responds_with_leader(&self, server: &str) -> bool {

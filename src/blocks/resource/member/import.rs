@@ -19,7 +19,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-pub(super) fn identity() -> Vec<Attribute> {
+pub(super) fn identity_attributes() -> Vec<Attribute> {
     let mut identity = import_id::member_identity_attributes();
     identity.push(IDENTITY.adopted_from().attribute());
     identity
@@ -32,7 +32,7 @@ pub(super) fn identity_from_state(state: &Value) -> Value {
 }
 
 impl MemberResource {
-    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+    pub(super) async fn import_member(&self, request: &ImportRequest) -> ImportResponse {
         member_import_response(self.read_state_from_server(request).await)
     }
 
@@ -45,27 +45,31 @@ impl MemberResource {
         let what = format!("The member on server {}", given.server);
         let member = found.members.get(&given.server).cloned().unwrap_or_default();
         let state = match &given.adopted_from {
-            Some(_) => Ok(foreign_state(&given.server, found.cluster_attributes, &member)),
-            None => member_state(&given.server, found.cluster_attributes, &member),
+            Some(_) => Ok(state_of_foreign_member(
+                &given.server,
+                found.cluster_attributes,
+                &member,
+            )),
+            None => state_of_managed_member(&given.server, found.cluster_attributes, &member),
         };
-        let state = with_defaults(
+        let state = with_schema_defaults(
             state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &what, &problem))?,
         );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
-        let (state, diagnostics) = plan::refine(&Value::Null, state);
+        let (state, diagnostics) = plan::plan_attributes(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
         if let Some(service) = &given.adopted_from {
-            as_it_is(&mut state, &member, service);
+            set_pre_adoption_attributes(&mut state, &member, service);
         }
         Ok((state, member.owning_object))
     }
 }
 
 /// The member as the cluster that it is in knows it: not by its name yet.
-fn as_it_is(state: &mut Value, member: &ImportedMember, service: &str) {
+fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, service: &str) {
     for (name, value) in [
         (MEMBER.peer_url(), &member.peer_url),
         (MEMBER.client_url(), &member.client_url),
@@ -86,7 +90,7 @@ fn as_it_is(state: &mut Value, member: &ImportedMember, service: &str) {
 }
 
 /// No server tells what the configuration has by default.
-fn with_defaults(mut state: Value) -> Value {
+fn with_schema_defaults(mut state: Value) -> Value {
     for attribute in model::schema().attributes {
         if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
             state.set_entry(attribute.name, default);
@@ -96,7 +100,7 @@ fn with_defaults(mut state: Value) -> Value {
 }
 
 /// The state of a member that was made by other means.
-fn foreign_state(server: &str, cluster: Value, found: &ImportedMember) -> Value {
+fn state_of_foreign_member(server: &str, cluster: Value, found: &ImportedMember) -> Value {
     let version = found
         .version
         .as_deref()
@@ -106,14 +110,14 @@ fn foreign_state(server: &str, cluster: Value, found: &ImportedMember) -> Value 
         cluster,
         server,
         version: found.version.clone(),
-        binary: version.map_or(Value::Null, |version| binary(executable, &version)),
+        binary: version.map_or(Value::Null, |version| binary_attribute(executable, &version)),
         data_dir: found.data_dir.clone(),
-        config: options(found.extra_options.clone())
+        config: config_attribute(found.extra_options.clone())
     })
 }
 
 /// The attribute `binary`. A program in the provider's own folders needs none; any other was preinstalled.
-fn binary(executable: &str, version: &Version) -> Value {
+fn binary_attribute(executable: &str, version: &Version) -> Value {
     let folder = executable.trim_end_matches("/etcd");
     if folder == binaries_dir(version).as_str() || folder == fallback_binaries_dir(version).as_str() {
         Value::Null
@@ -122,7 +126,7 @@ fn binary(executable: &str, version: &Version) -> Value {
     }
 }
 
-fn options(extra: BTreeMap<String, String>) -> Value {
+fn config_attribute(extra: BTreeMap<String, String>) -> Value {
     if extra.is_empty() {
         Value::Null
     } else {
@@ -131,7 +135,7 @@ fn options(extra: BTreeMap<String, String>) -> Value {
 }
 
 /// The member's state as read from the server. The error says why there is no member.
-fn member_state(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
+fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(
             "The member's configuration or service is missing on the server. Run `terraform apply` without an import to create the member.".into(),
@@ -157,15 +161,18 @@ fn member_state(server: &str, cluster: Value, found: &ImportedMember) -> Result<
         cluster,
         server,
         version: version.to_string(),
-        binary: binary(executable, &version),
+        binary: binary_attribute(executable, &version),
         data_dir,
-        config: options(without_defaults(extra_options(configuration, &version), found)),
+        config: config_attribute(without_default_compaction(
+            extra_options(configuration, &version),
+            found
+        )),
         snapshots: found.snapshots.clone()
     }))
 }
 
 /// A cluster that was founded empty compacts without any option in `config`.
-fn without_defaults(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
+fn without_default_compaction(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
     if found.bootstrapped_empty_at.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
         all.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));

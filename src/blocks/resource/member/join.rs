@@ -1,7 +1,7 @@
 //! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old member is still there.
 
-use super::quota::quota;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
+use super::quota::quota_bytes;
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
 use crate::backend::etcd::member::join_preconditions;
 use crate::blocks::ownership::ordering::refuse_replacement_with_new_minor;
 use crate::config::schema::member::MEMBER;
@@ -14,7 +14,7 @@ use crate::plugin::value::Value;
 
 impl MemberResource {
     /// A refresh notes it for a tainted member, and the first of the two plans for one under `-replace`.
-    pub(super) fn note_member(&self, state: &Value) {
+    pub(super) fn record_existing_member(&self, state: &Value) {
         if let Some((token, server)) = state.known(MEMBER.cluster().token()).zip(state.known(MEMBER.server())) {
             self.connections.session(token).plans.record_existing_member(server);
         }
@@ -22,25 +22,25 @@ impl MemberResource {
 
     pub(super) async fn plan_join(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
         if !prior.is_null() {
-            self.note_member(prior);
+            self.record_existing_member(prior);
             return Diagnostics::new();
         }
-        self.refuse_join(planned, config).await.into_iter().collect()
+        self.check_can_join(planned, config).await.into_iter().collect()
     }
 
-    async fn refuse_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {
+    async fn check_can_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {
         let session = self.connections.session(planned.known(MEMBER.cluster().token())?);
         let server = planned.known(MEMBER.server())?;
         let replaces = session.plans.has_existing_member(server);
-        if !replaces && !is_without_data(&session, server) {
+        if !replaces && !server_has_no_data(&session, server) {
             return None;
         }
         let (mut facts, minors) = self.query_other_members(planned).await.unwrap_or_default();
         if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
-            facts.has_ca_keys = self.has_keys(config, planned.known(MEMBER.cluster().name())?);
+            facts.has_ca_keys = self.has_both_ca_keys(config, planned.known(MEMBER.cluster().name())?);
         }
         match join_refusal(&facts) {
-            Some(refusal) => Some(explain(server, replaces, refusal)),
+            Some(refusal) => Some(join_refused_error(server, replaces, refusal)),
             None if replaces => refuse_replacement_with_new_minor(planned, &minors),
             None => None,
         }
@@ -50,13 +50,13 @@ impl MemberResource {
     async fn query_other_members(&self, planned: &Value) -> Option<(JoinPreconditions, Vec<u64>)> {
         let DecodedMember {
             mut member, topology, ..
-        } = decoded(planned).ok()?;
+        } = decode_member(planned).ok()?;
         // A server that this plan changes may be another machine afterwards.
         let servers = planned.get(MEMBER.cluster().servers());
         let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
         member.cluster.servers.retain(|name, _| is_asked(name));
         let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
-        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, READ)
+        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, READ_TIMEOUT)
             .await
             .ok()?;
         let answers = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
@@ -65,14 +65,14 @@ impl MemberResource {
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
         let minors = versions.map(|version| version.major_minor().1).collect();
         Some((
-            join_preconditions::query_join_preconditions(&etcd_client, quota(planned), &answers).await,
+            join_preconditions::query_join_preconditions(&etcd_client, quota_bytes(planned), &answers).await,
             minors,
         ))
     }
 }
 
 /// Whether this run's refresh of a founded cluster found no data on the server, or did not have the server yet. With data, a member only continues.
-fn is_without_data(session: &Session, server: &str) -> bool {
+fn server_has_no_data(session: &Session, server: &str) -> bool {
     let absent = session
         .observations
         .unavailable_servers()
@@ -84,7 +84,7 @@ fn is_without_data(session: &Session, server: &str) -> bool {
     })
 }
 
-fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
+fn join_refused_error(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
     let (at, until_then) = match refusal {
         JoinRefusal::QuotaTooSmall { .. } => (MEMBER.config().to_path(), ""),
         JoinRefusal::NoCaKeys if replaces => (

@@ -19,7 +19,7 @@ use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 impl MemberResource {
-    pub(super) async fn leave(
+    pub(super) async fn leave_cluster(
         &self,
         mut decoded: DecodedMember,
         (private, cluster_plan): (&PrivateState, ClusterPlan),
@@ -27,7 +27,10 @@ impl MemberResource {
     ) -> Diagnostics {
         let (reason, owner) = match private.has_flag(PrivateFlag::PlannedCreate) {
             true => (DeleteReason::Replacement, Owner::ThisObject),
-            false => (DeleteReason::PermanentRemoval, self.owner(&decoded, private).await),
+            false => (
+                DeleteReason::PermanentRemoval,
+                self.check_ownership(&decoded, private).await,
+            ),
         };
         // A member whose own server went to another cluster may still be in the member list of this one.
         if !matches!(owner, Owner::ThisObject | Owner::OtherCluster) {
@@ -71,24 +74,35 @@ impl MemberResource {
 }
 
 fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
-    let (member, data) = (leave.member, leave.layout.data_dir().to_string());
-    let (name, cluster) = (&member.server, &member.cluster.name);
+    let (member, data_dir) = (leave.member, leave.layout.data_dir().to_string());
+    let (server, cluster) = (&member.server, &member.cluster.name);
     match departed {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
         RemovalOutcome::ServerUnreachable { is_still_listed, error } => {
-            Some(Diagnostic::from(Warning::ServerLeftBehind {
-                name,
-                was_last: is_still_listed,
-                to_revoke: revocations::revoke_all_snippet(member),
-                command: manual_cleanup::cleanup_command(leave.layout),
-                data,
+            Some(Diagnostic::from(Warning::FilesLeftOnServer {
+                server,
+                was_last_member: is_still_listed,
+                revocation_lines: revocations::revoke_all_snippet(member),
+                cleanup_command: manual_cleanup::cleanup_command(leave.layout),
+                data_dir,
                 error,
             }))
         }
         RemovalOutcome::BlockedByMounts(mounts) => {
-            let detail = mounts::blocking_mounts_message(name, &mounts, "The member was removed from its cluster.")?;
-            Some(mounts::with_mounts_code(delete_error(Distribution::Etcd, name, detail)))
+            let detail = mounts::blocking_mounts_message(server, &mounts, "The member was removed from its cluster.")?;
+            Some(mounts::with_mounts_code(delete_error(
+                Distribution::Etcd,
+                server,
+                detail,
+            )))
         }
-        RemovalOutcome::StoppedWithData => Some(Warning::LastMemberStopped { name, cluster, data }.into()),
+        RemovalOutcome::StoppedWithData => Some(
+            Warning::LastMemberStopped {
+                server,
+                cluster,
+                data_dir,
+            }
+            .into(),
+        ),
     }
 }

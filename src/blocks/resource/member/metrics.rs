@@ -10,14 +10,14 @@ use crate::plugin::value::{Value, from_value};
 
 attributes! {
     /// The keys of `scrape_target.labels`.
-    struct Labels as LABELS {
+    struct ScrapeLabels as LABELS {
         cluster: String,
         instance: String,
         network: String,
     }
 }
 
-fn wrong<T>(name: Field<T>, text: impl Into<String>) -> Diagnostic {
+fn invalid_metrics_error<T>(name: Field<T>, text: impl Into<String>) -> Diagnostic {
     Diagnostic::error("Invalid metrics", text).at(MEMBER.metrics().to_path().join(name))
 }
 
@@ -25,7 +25,7 @@ pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let metrics = config.get(MEMBER.metrics());
 
     if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(METRICS_OPTION).as_str().is_some() {
-        diagnostics.push(wrong(
+        diagnostics.push(invalid_metrics_error(
             METRICS.listen(),
             format!("Both `metrics` and {METRICS_OPTION} in `config` are set. Remove the option from `config`."),
         ));
@@ -33,7 +33,7 @@ pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
 }
 
 /// Plans `scrape_target`, and refuses a port that the server needs for the cluster.
-pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option<Diagnostic> {
+pub(super) fn plan_scrape_target(planned: &mut Value, topology: Option<&Topology>) -> Option<Diagnostic> {
     let unset = planned.get(MEMBER.metrics()).is_null();
     planned.set(MEMBER.scrape_target(), if unset { Value::Null } else { Value::Unknown });
     let metrics = from_value::<MetricsModel>(planned.get(MEMBER.metrics())).ok()?;
@@ -51,7 +51,7 @@ pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option
         (LINK_PORT, "links"),
     ];
     let (port, purpose) = taken.into_iter().find(|(port, _)| *port == metrics.port)?;
-    Some(wrong(
+    Some(invalid_metrics_error(
         METRICS.port(),
         format!("On server {name}, port {port} is already used for {purpose}. Choose a different port."),
     ))

@@ -1,27 +1,26 @@
 //! `etcd_member`: the etcd that runs on one server.
 
+mod address_changes;
 pub(crate) mod adoption;
 mod apply;
+mod ca_keys;
+mod certificate_lifetime;
 mod ciphers;
-mod combined;
+mod cluster_change_checks;
 mod diagnostics;
 mod download;
 mod drift;
 mod etcd_3_4;
+mod expected_binary;
 mod far_leader;
 mod health_checks;
 mod import;
 mod join;
-mod keys;
 mod leave;
-mod lifetime;
 mod metrics;
 pub mod model;
-mod moved;
-mod object;
-mod own_data;
+mod ownership;
 mod plan;
-mod program;
 mod quota;
 mod refresh;
 pub(crate) mod refusals;
@@ -29,7 +28,8 @@ mod restarts;
 mod side_services;
 mod snapshots;
 mod state;
-mod v2;
+mod tokenless_data;
+mod v2_api;
 mod versions;
 pub(crate) mod warnings;
 
@@ -55,12 +55,12 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use model::MemberModel;
-use object::MEMBERS;
+use ownership::RESOURCE_TYPE;
 use refusals::MemberBlockRefusal;
 
-const CREATE: Duration = Duration::from_secs(300);
-const DELETE: Duration = Duration::from_secs(120);
-const READ: Duration = Duration::from_secs(20);
+const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a refresh waits for an answer of etcd's.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -75,14 +75,14 @@ impl MemberResource {
     }
 
     /// Plans new certificates for those with another lifetime, if there are keys to issue them with.
-    fn plan_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
+    fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
         let mut said = Diagnostics::new();
-        if lifetime::is_other(prior, planned)
-            && let Ok(DecodedMember { member, .. }) = decoded(prior)
+        if certificate_lifetime::lifetime_differs(prior, planned)
+            && let Ok(DecodedMember { member, .. }) = decode_member(prior)
             && let CaKeys {
                 peer: Some(_),
                 client: Some(_),
-            } = self.keys(config, &member)
+            } = self.ca_keys(config, &member)
         {
             planned.set(MEMBER.certificate_expiry(), Value::Unknown);
             planned.set(MEMBER.certificate_serials(), Value::Unknown);
@@ -92,7 +92,7 @@ impl MemberResource {
                     .once_per_run
                     .should_report("lifetime")
             };
-            said = lifetime::announcement(prior, planned)
+            said = certificate_lifetime::lifetime_extended_warning(prior, planned)
                 .filter(is_first)
                 .into_iter()
                 .collect();
@@ -106,7 +106,7 @@ impl MemberResource {
     }
 }
 
-fn decoded(block: &Value) -> Result<DecodedMember, Diagnostics> {
+fn decode_member(block: &Value) -> Result<DecodedMember, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
     let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut diagnostics);
@@ -140,11 +140,11 @@ impl Resource for MemberResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(drift::upgrade(state))
+        Ok(drift::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity()
+        import::identity_attributes()
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
@@ -152,7 +152,7 @@ impl Resource for MemberResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        self.take_over(&request).await
+        self.import_member(&request).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -161,36 +161,51 @@ impl Resource for MemberResource {
 
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let of_adoption = Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
-        let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned);
+        let (mut planned, mut diagnostics) = plan::plan_attributes(&request.prior, request.planned);
         // Members that are to be there have their cluster stay.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.session(token).plans.record_cluster_stays();
         }
         if !diagnostics.has_errors() {
-            diagnostics.append(self.plan_version(&request.prior, &planned).await);
-            diagnostics.append(Box::pin(combined::check(&self.connections, &request.prior, &planned)).await);
-            let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
+            diagnostics.append(self.check_minor_version_change(&request.prior, &planned).await);
+            diagnostics.append(
+                Box::pin(cluster_change_checks::check_plan(
+                    &self.connections,
+                    &request.prior,
+                    &planned,
+                ))
+                .await,
+            );
+            let download = Box::pin(download::check_download_tools(
+                &self.connections,
+                &request.prior,
+                &planned,
+            ));
             diagnostics.extend(download.await);
             let timer = side_services::check_leader_timer(&self.connections, &request.prior, &planned);
             diagnostics.extend(Box::pin(timer).await);
             diagnostics.append(self.check_data_fits(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
-        diagnostics.extend(v2::warning(&self.connections, &request.prior, &planned));
+        diagnostics.extend(v2_api::v2_keys_lost_warning(
+            &self.connections,
+            &request.prior,
+            &planned,
+        ));
         diagnostics.append(of_adoption);
-        diagnostics.extend(ciphers::check(&planned));
-        diagnostics.append(plan::wrong_keys(&planned, &request.config));
-        snapshots::refine(&request.config, &mut planned);
+        diagnostics.extend(ciphers::check_cipher_suites(&planned));
+        diagnostics.append(plan::check_ca_keys(&planned, &request.config));
+        snapshots::plan_default_directory(&request.config, &mut planned);
         diagnostics.extend(snapshots::encryption_warning(&request.prior, &planned));
         if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateNotVerified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
         }
-        diagnostics.append(self.plan_lifetime(&request.prior, &mut planned, &request.config));
+        diagnostics.append(self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config));
         let mut private = PrivateState::decode(&request.private);
-        restarts::refine(&request.prior, &mut planned, &request.config, &mut private);
-        diagnostics.extend(restarts::announce(&request.prior, &planned));
-        let (private, twice) = MEMBERS.plan_create_or_keep(&self.connections, &request.prior, private.encode());
+        restarts::plan_last_change(&request.prior, &mut planned, &request.config, &mut private);
+        diagnostics.extend(restarts::restart_warning(&request.prior, &planned));
+        let (private, twice) = RESOURCE_TYPE.plan_create_or_keep(&self.connections, &request.prior, private.encode());
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
@@ -202,7 +217,7 @@ impl Resource for MemberResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, twice) = MEMBERS.plan_delete(&self.connections, prior, &private).await;
+        let (private, twice) = RESOURCE_TYPE.plan_delete(&self.connections, prior, &private).await;
         let token = prior.known(MEMBER.cluster().token());
         let server = prior.known(MEMBER.server());
         let lost = token
@@ -220,11 +235,11 @@ impl Resource for MemberResource {
         if let Some(token) = request.state.known(MEMBER.cluster().token()) {
             let session = self.connections.session(token);
             session.plans.record_member_refresh();
-            state::remember_measurements(&mut request.state, &session);
+            state::store_majority_round_trips(&mut request.state, &session);
         }
         let mut private = PrivateState::decode(&request.private).with_flag(PrivateFlag::ServerNotObserved);
         let (state, diagnostics) = self.refresh(request.state, &mut private).await;
-        self.note_member(&state);
+        self.record_existing_member(&state);
         ReadResponse {
             state,
             private: private.encode(),
@@ -233,17 +248,17 @@ impl Resource for MemberResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), CREATE);
+        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DELETE);
+        let within = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
         let replaced = private.has_flag(PrivateFlag::PlannedCreate);
         let (cluster, allowed) = (
@@ -251,16 +266,22 @@ impl Resource for MemberResource {
             private.has_flag(PrivateFlag::AllowsUnreachable),
         );
         let unreached = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
-        let diagnostics = match unreached.map_or_else(|| decoded(&request.prior), |refusal| Err(refusal.into())) {
-            Ok(decoded) if drift::is_to_be_adopted(&request.prior) => {
+        let diagnostics = match unreached.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into())) {
+            Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
                 let name = &decoded.member.server;
-                let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
-                Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
+                let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
+                Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption {
+                    server: name,
+                    old_service,
+                })
+                .into()
             }
-            Ok(decoded) if private.has_flag(PrivateFlag::ServerLostInRecovery) => self.forget(&decoded).await,
+            Ok(decoded) if private.has_flag(PrivateFlag::ServerLostInRecovery) => {
+                self.forget_lost_member(&decoded).await
+            }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
-                let leave = Box::pin(self.leave(decoded, (&private, plan), within));
+                let leave = Box::pin(self.leave_cluster(decoded, (&private, plan), within));
                 crate::fleet::members::removal_outcome::with_delete_timeout(
                     crate::config::distribution::Distribution::Etcd,
                     &server,
@@ -280,10 +301,10 @@ impl Resource for MemberResource {
         if replaced
             && private.object_id.is_none()
             && diagnostics.has_errors()
-            && let Ok(decoded) = decoded(&request.prior)
+            && let Ok(decoded) = decode_member(&request.prior)
         {
             // The plan for one that is tainted does not get its private state.
-            let owner = tokio::time::timeout(READ, self.belongs_to(&decoded)).await;
+            let owner = tokio::time::timeout(READ_TIMEOUT, self.recorded_owner(&decoded)).await;
             private = PrivateState::for_object(owner.ok().flatten());
         }
         ApplyResponse::deleted(request.prior, private.encode(), diagnostics)

@@ -53,7 +53,10 @@ pub fn validate(config: &Value) -> Diagnostics {
     ));
     metrics::validate(config, &mut diagnostics);
     snapshots::validate(config, &mut diagnostics);
-    if let Some(directory) = config.known(MEMBER.data_dir()).filter(|path| !is_plain_absolute(path)) {
+    if let Some(directory) = config
+        .known(MEMBER.data_dir())
+        .filter(|path| !is_plain_absolute_path(path))
+    {
         diagnostics.push(
             Diagnostic::error(
                 "Invalid data directory",
@@ -138,7 +141,10 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
             ),
         );
     }
-    if let Some(path) = binary.known(BINARY.host_path()).filter(|path| !is_plain_absolute(path)) {
+    if let Some(path) = binary
+        .known(BINARY.host_path())
+        .filter(|path| !is_plain_absolute_path(path))
+    {
         wrong(
             at.join(BINARY.host_path()),
             format!("{path:?} has to be an absolute path without spaces or quotes."),
@@ -147,7 +153,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
 }
 
 /// Whether a path can be used in a unit file and a shell script without doubt.
-fn is_plain_absolute(path: &str) -> bool {
+fn is_plain_absolute_path(path: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
     path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")
 }

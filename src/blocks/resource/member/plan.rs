@@ -24,7 +24,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);
     if let (Some(cluster), Some(server)) = (&cluster_name, planned.known(MEMBER.server())) {
@@ -33,7 +33,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     }
     // In an adopted cluster it depends on the server.
     if planned.get(MEMBER.cluster().adopted_from()).is_null() {
-        fill_data_dir(&mut planned);
+        set_default_data_dir(&mut planned);
     }
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());
@@ -41,36 +41,36 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     if planned.get(MEMBER.version()).is_unknown() {
         planned.set(MEMBER.running_version(), Value::Unknown);
     }
-    if same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
+    if is_same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
         planned.set(MEMBER.version(), prior.get(MEMBER.version()).clone());
     }
     ServiceState::Running.write_to(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
     // The cluster reports problems with the servers, so they appear only once.
     let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut Diagnostics::new());
-    diagnostics.extend(metrics::refine(&mut planned, topology.as_ref()));
+    diagnostics.extend(metrics::plan_scrape_target(&mut planned, topology.as_ref()));
     if let Some(topology) = &topology {
-        views(&mut planned, topology, &mut diagnostics);
+        plan_urls_and_configuration(&mut planned, topology, &mut diagnostics);
     }
     if planned.known(MEMBER.cluster().tls().enabled()) == Some(false) {
         planned.set(MEMBER.certificate_expiry(), Value::Null);
         planned.set(MEMBER.certificate_serials(), Value::Null);
     }
-    diagnostics.extend(unknown_release(prior, &planned, Arch::Amd64));
+    diagnostics.extend(unpinned_checksum_warning(prior, &planned, Arch::Amd64));
     if prior.is_null() {
-        etcd_3_4::refuse(&planned, &mut diagnostics);
+        etcd_3_4::check_compatibility(&planned, &mut diagnostics);
     } else {
-        refuse(prior, &planned, &mut diagnostics);
-        let elsewhere = is_elsewhere(prior, &planned);
+        check_update_is_possible(prior, &planned, &mut diagnostics);
+        let elsewhere = may_be_on_another_machine(prior, &planned);
         let [version, binary] =
             [MEMBER.version().untyped(), MEMBER.binary().untyped()].map(|name| prior.get(name) != planned.get(name));
-        let adopts = drift::is_to_be_adopted(prior);
+        let adopts = drift::is_adoption_pending(prior);
         let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
         if adopts
             || elsewhere
-            || drift::issues_certificates(prior)
-            || other_certificates(prior, &planned)
-            || renews_earlier(prior, &planned)
+            || drift::needs_new_certificates(prior)
+            || certificates_change(prior, &planned)
+            || renewal_window_grows(prior, &planned)
         {
             let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
                 Value::Null
@@ -80,10 +80,10 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             planned.set(MEMBER.certificate_expiry(), certificates.clone());
             planned.set(MEMBER.certificate_serials(), certificates);
         }
-        if elsewhere || drift::joins_again(prior) {
+        if elsewhere || drift::needs_rejoin(prior) {
             planned.set(MEMBER.member_id(), Value::Unknown);
         }
-        if elsewhere || adopts || drift::brings_program(prior) || version || binary {
+        if elsewhere || adopts || drift::needs_binary_reinstall(prior) || version || binary {
             planned.set(MEMBER.binary_sha256(), Value::Unknown);
         }
         // A cluster that is recovered is another one, with other members.
@@ -96,7 +96,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
 }
 
 /// Gives a member the default data directory, if nothing has chosen another one.
-pub(super) fn fill_data_dir(planned: &mut Value) {
+pub(super) fn set_default_data_dir(planned: &mut Value) {
     if let (Some(cluster), true) = (
         planned.known(MEMBER.cluster().name()),
         planned.get(MEMBER.data_dir()).is_unknown(),
@@ -107,10 +107,10 @@ pub(super) fn fill_data_dir(planned: &mut Value) {
 
 /// Whether the member gets another data directory, other than by the rename of its adoption.
 pub(super) fn changes_data_dir(prior: &Value, planned: &Value) -> bool {
-    prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::awaits_hand_over(prior)
+    prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::is_adoption_not_begun(prior)
 }
 
-fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
+fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
     let Some(server) = planned.known(MEMBER.server()) else {
         return;
     };
@@ -154,7 +154,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
         && version.is_newer_than_known()
     {
-        diagnostics.push(MemberBlockRefusal::VersionRevocationUnknown.into());
+        diagnostics.push(MemberBlockRefusal::RevocationUnsupportedForVersion.into());
     }
     if measured
         .iter()
@@ -204,7 +204,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
 
 /// Warns of an official release that nothing but its own list of checksums tells from another. A plan does not know the processor. So the apply asks again
 /// for one that is not `Amd64`.
-pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
+pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
     let comes = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
     let binary = planned.get(MEMBER.binary());
     let fetched = [BINARY.host_path(), BINARY.upload(), BINARY.url(), BINARY.sha256()]
@@ -218,7 +218,7 @@ pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Opt
 }
 
 /// The keys that the member is given, and that are not those of its cluster's authorities.
-pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
+pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
     let given = [
         (AUTHORITIES.peer(), MEMBER.peer_ca_private_key_wo()),
         (AUTHORITIES.client(), MEMBER.client_ca_private_key_wo()),
@@ -231,7 +231,7 @@ pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
 }
 
 /// `v3.6.16` is `3.6.16`.
-fn same_version(one: &Value, other: &Value) -> bool {
+fn is_same_version(one: &Value, other: &Value) -> bool {
     let version = |value: &Value| value.as_str().and_then(|text| Version::parse(text).ok());
     version(one).is_some_and(|one| version(other) == Some(one))
 }
@@ -247,7 +247,7 @@ pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Dia
 }
 
 /// Whether the member's server may be another machine by now, where it would join again.
-fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
+fn may_be_on_another_machine(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.known(MEMBER.server()) else {
         return false;
     };
@@ -258,7 +258,7 @@ fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Whether nothing is to change but how the member sees the others: that may wait where its server can't be reached.
-pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
+pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.known(MEMBER.server()) else {
         return false;
     };
@@ -292,7 +292,7 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
         }
         // How long a change may take is no change.
         _ if may_differ.contains(&attribute) => true,
-        _ if attribute == MEMBER.drift().as_str() => drift::may_wait(prior),
+        _ if attribute == MEMBER.drift().as_str() => drift::can_be_postponed(prior),
         _ => prior.entry(attribute) == value,
     };
     let mut attributes = planned.as_map().into_iter().flatten();
@@ -305,37 +305,50 @@ fn remove_cas(block: &mut Value) {
 }
 
 /// Refuses the changes that are impossible for an existing member.
-fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
+fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
     // The version that wrote its data: the running one, or the one that ran last.
-    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
-    if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
-        && let Err(refusal) = before.classify_change_to(&after)
+    let running_version = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+    if let (Some(running_version), Some(planned_version)) = (running_version, version(planned, MEMBER.version()))
+        && let Err(refusal) = running_version.classify_change_to(&planned_version)
     {
         diagnostics.push(version_change_error(&refusal));
     }
-    if let (Some(before), Some(after), true) = (
+    if let (Some(running_version), Some(planned_version), true) = (
         version(prior, MEMBER.running_version()),
         version(planned, MEMBER.version()),
-        drift::is_to_be_adopted(prior),
-    ) && before.minor() != after.minor()
+        drift::is_adoption_pending(prior),
+    ) && running_version.minor() != planned_version.minor()
     {
-        diagnostics.push(MemberBlockRefusal::AdoptionWithUpgrade { before, after }.into());
+        diagnostics.push(
+            MemberBlockRefusal::AdoptionWithUpgrade {
+                running_version,
+                planned_version,
+            }
+            .into(),
+        );
     }
     diagnostics.append(server_change::refuse_move_to_other_server(
         "etcd_member",
         prior,
         planned,
     ));
-    if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
+    if let (Some(running_version), Some(planned_version)) =
+        (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && changes_data_dir(prior, planned)
     {
-        diagnostics.push(MemberBlockRefusal::MemberDataDirChanged { before, after }.into());
+        diagnostics.push(
+            MemberBlockRefusal::MemberDataDirChanged {
+                old_dir: running_version,
+                new_dir: planned_version,
+            }
+            .into(),
+        );
     }
 }
 
 /// Whether the certificates are to say something else than before, or to be issued by another authority.
-fn other_certificates(prior: &Value, planned: &Value) -> bool {
+fn certificates_change(prior: &Value, planned: &Value) -> bool {
     let issued = |block: &Value| {
         let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
@@ -356,7 +369,7 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Whether more certificates may be due than the refresh found. A plan reads no clock for that: Terraform repeats it at the apply, hours later.
-fn renews_earlier(prior: &Value, planned: &Value) -> bool {
+fn renewal_window_grows(prior: &Value, planned: &Value) -> bool {
     model::renew_before(planned).is_none_or(|window| model::renew_before(prior).is_some_and(|before| before < window))
 }
 
@@ -365,10 +378,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_with_v_is_the_version() {
+    fn a_leading_v_does_not_change_the_version() {
         let member = |version: &str| Value::object([("version", version.into()), ("running_version", "3.6.16".into())]);
         let planned = |before: &str, after: &str| {
-            let (planned, _) = refine(&member(before), member(after));
+            let (planned, _) = plan_attributes(&member(before), member(after));
             planned.get("version").as_str().map(str::to_owned)
         };
         assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));
@@ -410,25 +423,25 @@ mod tests {
             ])
         };
         let before = member("203.0.113.1", "203.0.113.2", 100, "one");
-        assert!(!other_certificates(
+        assert!(!certificates_change(
             &before,
             &member("203.0.113.1", "203.0.113.2", 150, "one")
         ));
-        assert!(!other_certificates(
+        assert!(!certificates_change(
             &before,
             &member("203.0.113.1", "203.0.113.9", 100, "one")
         ));
-        assert!(other_certificates(
+        assert!(certificates_change(
             &before,
             &member("203.0.113.9", "203.0.113.2", 100, "one")
         ));
-        assert!(other_certificates(
+        assert!(certificates_change(
             &before,
             &member("203.0.113.1", "203.0.113.2", 100, "two")
         ));
         let mut older = before.clone();
         older.set("version", "3.4.23");
-        assert!(other_certificates(&older, &before));
+        assert!(certificates_change(&older, &before));
     }
 
     #[test]
@@ -446,8 +459,17 @@ mod tests {
             ])
         };
         let before = member("3.6.16", "203.0.113.2", "5m");
-        assert!(only_views_differ(&before, &member("3.6.16", "203.0.113.9", "5m")));
-        assert!(only_views_differ(&before, &member("3.6.16", "203.0.113.9", "30s")));
-        assert!(!only_views_differ(&before, &member("3.6.17", "203.0.113.2", "5m")));
+        assert!(only_peer_settings_change(
+            &before,
+            &member("3.6.16", "203.0.113.9", "5m")
+        ));
+        assert!(only_peer_settings_change(
+            &before,
+            &member("3.6.16", "203.0.113.9", "30s")
+        ));
+        assert!(!only_peer_settings_change(
+            &before,
+            &member("3.6.17", "203.0.113.2", "5m")
+        ));
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::health_checks::MemberHealthChecks;
 use super::refusals::MemberBlockRefusal;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
-use crate::blocks::snapshot::planned;
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
+use crate::blocks::snapshot::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
@@ -16,7 +16,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// In bytes. `None` while it is not known.
-pub(super) fn quota(block: &Value) -> Option<u64> {
+pub(super) fn quota_bytes(block: &Value) -> Option<u64> {
     let options = block.get(MEMBER.config());
     let option = options.entry(QUOTA_OPTION);
     (!options.is_unknown() && !option.is_unknown()).then(|| effective_quota_bytes(option.as_str()))
@@ -27,57 +27,71 @@ impl MemberResource {
     pub(super) async fn check_data_fits(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
         let refusals =
             match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
-                true => self.for_snapshot(planned),
-                false => self.lowered(prior, planned, config).await.into_iter().collect(),
+                true => self.snapshot_refusals(planned),
+                false => self
+                    .lowered_quota_refusal(prior, planned, config)
+                    .await
+                    .into_iter()
+                    .collect(),
             };
         refusals.into_iter().map(Diagnostic::from).collect()
     }
 
-    fn for_snapshot(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
-        let Some(snapshot) = planned::planned_restore(&self.connections, block.get(MEMBER.cluster())) else {
+    fn snapshot_refusals(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
+        let Some(snapshot) = planned_restore::planned_restore(&self.connections, block.get(MEMBER.cluster())) else {
             return Vec::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
             .zip(snapshot.min_minor_version)
-            .filter(|(version, needs)| version.major_minor().1 < *needs)
-            .map(|(version, needs)| MemberBlockRefusal::VersionOlderThanSnapshot { version, needs });
-        let too_small = quota(block).filter(|quota| *quota <= snapshot.size_bytes).map(|quota| {
-            MemberBlockRefusal::QuotaBelowSize {
-                quota,
-                size: snapshot.size_bytes,
+            .filter(|(version, required_minor_version)| version.major_minor().1 < *required_minor_version)
+            .map(
+                |(version, required_minor_version)| MemberBlockRefusal::VersionOlderThanSnapshot {
+                    version,
+                    required_minor_version,
+                },
+            );
+        let too_small = quota_bytes(block)
+            .filter(|quota| *quota <= snapshot.size_bytes)
+            .map(|quota| MemberBlockRefusal::QuotaBelowDataSize {
+                quota_bytes: quota,
+                size_bytes: snapshot.size_bytes,
                 is_snapshot_size: true,
-            }
-        });
+            });
         too_old.into_iter().chain(too_small).collect()
     }
 
-    async fn lowered(&self, prior: &Value, planned: &Value, config: &Value) -> Option<MemberBlockRefusal<'static>> {
-        let quota = quota(planned).filter(|after| quota(prior).is_some_and(|before| *after < before))?;
-        let DecodedMember { member, topology, .. } = &decoded(prior).ok()?;
+    async fn lowered_quota_refusal(
+        &self,
+        prior: &Value,
+        planned: &Value,
+        config: &Value,
+    ) -> Option<MemberBlockRefusal<'static>> {
+        let quota = quota_bytes(planned).filter(|after| quota_bytes(prior).is_some_and(|before| *after < before))?;
+        let DecodedMember { member, topology, .. } = &decode_member(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
         let authorities = member.cluster.certificate_authorities.as_ref();
         let etcd_client =
-            match authorities.and_then(|all| self.keys(config, member).issue_provider_certificate(all).ok()) {
+            match authorities.and_then(|all| self.ca_keys(config, member).issue_provider_certificate(all).ok()) {
                 Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
-                None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ)
+                None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ_TIMEOUT)
                     .await
                     .ok()?,
             };
-        let size = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
+        let size_bytes = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
             Ok((_, status)) => status.db_size?,
             Err(_) => member.survey(&etcd_client, topology).await?.largest_database_size()?,
         };
         let is_snapshot_size = false;
-        (quota <= size).then_some(MemberBlockRefusal::QuotaBelowSize {
-            quota,
-            size,
+        (quota <= size_bytes).then_some(MemberBlockRefusal::QuotaBelowDataSize {
+            quota_bytes: quota,
+            size_bytes,
             is_snapshot_size,
         })
     }
 
     /// The warning about the alarms that are raised at the end of a change. `status`: the member's last answer, if the change asked for one.
-    pub(super) async fn alarms_after(
+    pub(super) async fn alarm_warnings(
         &self,
         decoded: &DecodedMember,
         etcd_client: &EtcdClient<'_>,

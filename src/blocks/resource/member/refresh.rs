@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 
-use super::health_checks::{MemberHealthChecks, Settled};
-use super::state::rfc3339;
+use super::health_checks::{MemberHealthChecks, StartupOutcome};
+use super::state::format_rfc3339;
 use super::warnings::Warning;
 use super::{
-    DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, adoption, decoded, drift, far_leader, side_services, state,
+    DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, adoption, decode_member, drift, far_leader,
+    side_services, state,
 };
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::detect_drift;
@@ -33,7 +34,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// The purpose and expiry time of each expired certificate of a member.
-fn ended(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> {
+fn expired_certificates(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> {
     let purposes = [
         ("peer", "incoming peer connections"),
         ("peer-client", "outgoing peer connections"),
@@ -47,7 +48,7 @@ fn ended(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> 
 impl MemberResource {
     /// Takes [`PrivateFlag::ServerNotObserved`] out of `private` if it observes the server.
     pub(super) async fn refresh(&self, mut state: Value, private: &mut PrivateState) -> (Value, Diagnostics) {
-        let decoded = match decoded(&state) {
+        let decoded = match decode_member(&state) {
             Ok(decoded) => decoded,
             Err(diagnostics) => return (state, diagnostics),
         };
@@ -59,7 +60,7 @@ impl MemberResource {
         let Some(model) = decoded.member.server() else {
             return (state, Diagnostics::new());
         };
-        let host = match self.connections.connect(model, READ, false).await {
+        let host = match self.connections.connect(model, READ_TIMEOUT, false).await {
             Ok(host) => host,
             Err(error) => {
                 if private.has_flag(PrivateFlag::ViewNotWritten) {
@@ -92,7 +93,7 @@ impl MemberResource {
         };
         *private = std::mem::take(private).without_flag(PrivateFlag::ServerNotObserved);
         // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
-        if drift::awaits_hand_over(&state)
+        if drift::is_adoption_not_begun(&state)
             && (seen.adoption_is_unfinished || seen.cluster_token.is_some())
             && let Some(chosen) = seen
                 .configured_data_dir()
@@ -108,7 +109,12 @@ impl MemberResource {
         if seen.was_never_installed() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
             // The state is about to forget them.
             let to_revoke = crate::backend::etcd::member::parts::revocations::revoke_all_snippet(&decoded.member);
-            let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
+            let warning = to_revoke.map(|revocation_lines| {
+                Diagnostic::from(Warning::CertificatesLeftBehind {
+                    server,
+                    revocation_lines,
+                })
+            });
             return (Value::Null, warning.into_iter().collect());
         }
         let other = is_superseded_by_newer_object(private.object_id.as_ref(), seen.owning_object.as_ref());
@@ -118,13 +124,13 @@ impl MemberResource {
             .inaccessible_path_message
             .iter()
             .chain(&seen.wrong_owner_message)
-            .map(|why| remote_text::to_single_line(why));
+            .map(|reason| remote_text::to_single_line(reason));
         let locked_out: Vec<Diagnostic> = locked_out
-            .map(|why| Warning::MemberLockedOut { server, why }.into())
+            .map(|reason| Warning::MemberCannotAccessFiles { server, reason }.into())
             .collect();
-        let reset = seen.tmpfiles_lockout_rule.clone();
+        let tmpfiles_rule = seen.tmpfiles_lockout_rule.clone();
         let installation = seen.other_installation.clone();
-        let of_side_services = side_services::warnings(
+        let of_side_services = side_services::side_service_warnings(
             &decoded,
             &seen.reconnect_service,
             seen.lacks_etcdctl,
@@ -134,11 +140,11 @@ impl MemberResource {
         diagnostics.extend(without_wal);
         diagnostics.extend(locked_out);
         diagnostics.append(of_side_services);
-        if !drift::is_to_be_adopted(&state) {
+        if !drift::is_adoption_pending(&state) {
             diagnostics.extend(adoption::other_installation_warnings(&installation, &state, true));
         }
-        if let Some(reset) = reset {
-            diagnostics.push(Warning::FolderResetAtBoot { server, reset }.into());
+        if let Some(tmpfiles_rule) = tmpfiles_rule {
+            diagnostics.push(Warning::DirPermissionsResetAtBoot { server, tmpfiles_rule }.into());
         }
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
@@ -146,7 +152,7 @@ impl MemberResource {
             diagnostics.extend(far_off);
         }
         if other {
-            drift::note_other_object(&mut state);
+            drift::record_other_owner(&mut state);
         }
         (state, diagnostics)
     }
@@ -173,7 +179,7 @@ impl MemberResource {
                 seen.certificates
                     .get(file)
                     .and_then(|pem| parse(pem).ok())
-                    .map(|info| rfc3339(info.not_after))
+                    .map(|info| format_rfc3339(info.not_after))
             };
             let expiry = [
                 (CERTIFICATES.peer(), "peer"),
@@ -182,11 +188,14 @@ impl MemberResource {
             ]
             .map(|(kind, file)| (kind, Value::from(end(file))));
             state.set(MEMBER.certificate_expiry(), Value::from_fields(expiry));
-            state.set(MEMBER.certificate_serials(), state::serials(&seen.certificates));
-            let issued = super::lifetime::recorded(&state, &seen.certificates);
+            state.set(
+                MEMBER.certificate_serials(),
+                state::certificate_serials_value(&seen.certificates),
+            );
+            let issued = super::certificate_lifetime::updated_certificates_issued(&state, &seen.certificates);
             state.set(MEMBER.certificates_issued(), issued);
         }
-        let ended = ended(&seen);
+        let ended = expired_certificates(&seen);
         // An older provider's state has no checksum. Record one for the next refresh to compare with.
         if state.get(MEMBER.binary_sha256()).is_null() {
             state.set(MEMBER.binary_sha256(), seen.binary_checksum.clone());
@@ -198,7 +207,7 @@ impl MemberResource {
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
         state.set(
             MEMBER.drift(),
-            drift::value(detect_drift(decoded, &seen, awaits_adoption)),
+            drift::attribute_value(detect_drift(decoded, &seen, awaits_adoption)),
         );
         let etcd_client = EtcdClient::with_borrowed_certificate(
             &self.connections,
@@ -231,12 +240,12 @@ impl MemberResource {
                     list.own_id.is_none() || seen.member_id_in_data.is_some_and(|id| !list.contains_id(id))
                 };
                 if survey.as_ref().is_some_and(|survey| removed(&survey.member_list)) {
-                    drift::note_removed(&mut state);
+                    drift::record_removed_from_cluster(&mut state);
                 }
                 if let Some(damage) =
                     copied_data::detect_copy_on_server(&decoded.member, &decoded.topology, &seen, survey.as_ref())
                 {
-                    drift::note_damage(&mut state, &damage);
+                    drift::record_copied_data(&mut state, &damage);
                     diagnostics.push(looked.damaged_data_warning(&damage).await);
                 }
             }
@@ -249,28 +258,28 @@ impl MemberResource {
             PreconnectedQuery::NoConnection => looked.query_member(ETCD_QUERY_TIMEOUT).await,
         };
         let settled = match answer {
-            Some(answer) => Settled::Responded(answer),
-            None => looked.settles(host, &seen).await,
+            Some(answer) => StartupOutcome::Responded(answer),
+            None => looked.wait_for_response_or_exit(host, &seen).await,
         };
         match settled {
-            Settled::Ended => {
+            StartupOutcome::Exited => {
                 ServiceState::Restarting.write_to(&mut state);
                 diagnostics.push(looked.crash_loop_warning(host).await);
             }
             // It may well be part of a quorum: a client that checks its certificate can't tell.
-            Settled::Unresponsive if !ended.is_empty() => {}
-            Settled::Unresponsive => {
+            StartupOutcome::Unresponsive if !ended.is_empty() => {}
+            StartupOutcome::Unresponsive => {
                 let (service, said) = looked.diagnose_unresponsive(host).await;
                 if let Some(service) = service {
                     service.write_to(&mut state);
                 }
                 diagnostics.append(said);
                 if !awaits_adoption && let Some(damage) = looked.detect_damage_from_log(host).await {
-                    drift::note_damage(&mut state, &damage);
+                    drift::record_copied_data(&mut state, &damage);
                     diagnostics.push(looked.damaged_data_warning(&damage).await);
                 }
             }
-            Settled::Responded(answer) => {
+            StartupOutcome::Responded(answer) => {
                 if seen.has_no_incoming_peers && answer.status.has_leader() && !awaits_adoption {
                     let closed = looked
                         .cluster_health_checks()
@@ -295,29 +304,29 @@ impl MemberResource {
         let (api, status) = (&answer.api, answer.status);
         let mut diagnostics = looked.warnings_for_status(api, &status).await;
         let cluster = &decoded.member.cluster;
-        let quota = decoded.member.quota_bytes();
-        if let Some(size) = status
+        let quota_bytes = decoded.member.quota_bytes();
+        if let Some(size_bytes) = status
             .db_size
-            .filter(|size| *size > quota / 5 * 4 && status.errors.is_empty())
+            .filter(|size_bytes| *size_bytes > quota_bytes / 5 * 4 && status.errors.is_empty())
             && looked
                 .connections
                 .session(cluster.token())
                 .once_per_run
                 .should_report("nearly full")
         {
-            let (server, in_use) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
+            let (server, in_use_bytes) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size_bytes));
             diagnostics.push(
                 Warning::DatabaseNearlyFull {
                     cluster: &cluster.name,
                     server,
-                    size,
-                    in_use,
-                    quota,
+                    size_bytes,
+                    in_use_bytes,
+                    quota_bytes,
                 }
                 .into(),
             );
         }
-        if let Some(target) = status.downgrade_target_minor
+        if let Some(target_minor) = status.downgrade_target_minor
             && looked
                 .connections
                 .session(cluster.token())
@@ -327,7 +336,7 @@ impl MemberResource {
             diagnostics.push(
                 Warning::DowngradeUnfinished {
                     cluster: &cluster.name,
-                    target,
+                    target_minor,
                 }
                 .into(),
             );
@@ -338,13 +347,13 @@ impl MemberResource {
             ServiceState::Learner.write_to(state);
         }
         state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
-        let members = match drift::is_to_be_adopted(state) {
+        let members = match drift::is_adoption_pending(state) {
             true => Vec::new(),
             false => answer.members,
         };
         let names = looked.etcd_client.servers_by_member_id(&members);
         if let Some(damage) = detect_copied_data(&decoded.member.server, status.member_id, &names) {
-            drift::note_damage(state, &damage);
+            drift::record_copied_data(state, &damage);
             diagnostics.push(looked.damaged_data_warning(&damage).await);
             return diagnostics;
         }
@@ -358,7 +367,12 @@ impl MemberResource {
         );
         diagnostics.extend(looked.cluster_health_checks().unknown_members_warning(&members));
         let session = looked.connections.session(cluster.token());
-        diagnostics.extend(far_leader::warning(&session, &decoded.member, &status, &names));
+        diagnostics.extend(far_leader::far_leader_warning(
+            &session,
+            &decoded.member,
+            &status,
+            &names,
+        ));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = decoded
             .topology
@@ -367,7 +381,7 @@ impl MemberResource {
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);
         if let (Some(own), Some(wanted)) = (own, wanted) {
-            drift::note_peer_url(state, &own.peer_urls, &wanted);
+            drift::record_peer_url_mismatch(state, &own.peer_urls, &wanted);
         }
         diagnostics
     }

@@ -10,70 +10,70 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum MemberBlockRefusal<'a> {
     MemberDataDirChanged {
-        before: &'a str,
-        after: &'a str,
+        old_dir: &'a str,
+        new_dir: &'a str,
     },
     AdoptionWithUpgrade {
-        before: Version,
-        after: Version,
+        running_version: Version,
+        planned_version: Version,
     },
     #[strum(serialize = "adoption-data-unplaced")]
-    AdoptionDataUnplaced {
+    AdoptionDataDirUnusable {
         server: &'a str,
-        why: String,
+        reason: String,
     },
     #[strum(serialize = "adoption-folder-unfit")]
-    AdoptionFolderUnfit {
+    AdoptionEtcDirUnusable {
         server: &'a str,
-        commands: Vec<String>,
+        repair_commands: Vec<String>,
     },
     /// `lines` are those of `config`, each after a line break.
     AdoptionOptionsLost {
         server: &'a str,
-        lines: String,
+        config_lines: String,
     },
     AdoptionOpensPeerPort {
         server: &'a str,
         listener: SocketAddr,
-        public: String,
+        public_address: String,
     },
     AdoptionRevocationsLost {
         server: &'a str,
-        files: &'a [String],
+        revocation_list_files: &'a [String],
     },
     CipherSuitesUnusable {
-        line: String,
+        suggested_config_line: String,
     },
     #[strum(serialize = "version-revocation-unknown")]
-    VersionRevocationUnknown,
+    RevocationUnsupportedForVersion,
     VersionOlderThanSnapshot {
         version: Version,
-        needs: u64,
+        required_minor_version: u64,
     },
     /// Both are in bytes.
     #[strum(serialize = "quota-below-size")]
-    QuotaBelowSize {
-        quota: u64,
-        size: u64,
+    QuotaBelowDataSize {
+        quota_bytes: u64,
+        size_bytes: u64,
         is_snapshot_size: bool,
     },
     VersionRejectsSourceAddress {
         server: &'a str,
-        sources: Vec<&'a str>,
+        source_addresses: Vec<&'a str>,
     },
     #[strum(serialize = "version-unsupported-server")]
-    VersionUnsupportedServer {
-        name: &'a str,
-        why: &'a str,
+    ServerNeedsNewerVersion {
+        server: &'a str,
+        reason: &'a str,
     },
     #[strum(serialize = "leaving-not-adopted")]
-    LeavingNotAdopted {
-        name: &'a str,
-        service: &'a str,
+    DeleteBeforeAdoption {
+        server: &'a str,
+        old_service: &'a str,
     },
     #[strum(serialize = "leaving-not-lost")]
-    LeavingNotLost {
-        name: &'a str,
+    LostServerResponds {
+        server: &'a str,
     },
 }
 
@@ -81,9 +81,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
     fn from(refusal: MemberBlockRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            MemberBlockRefusal::MemberDataDirChanged { before, after } => {
+            MemberBlockRefusal::MemberDataDirChanged { old_dir, new_dir } => {
                 let detail = format!(
-                    "The member has data_dir {before:?}, but the configuration has {after:?}, which would replace the member. If all members change, \
+                    "The member has data_dir {old_dir:?}, but the configuration has {new_dir:?}, which would replace the member. If all members change, \
                      all would be replaced at once, and the cluster's data would be moved aside. This step changed nothing. `-replace` does not get past \
                      this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint 'ADDRESS'\n  terraform apply\n\nADDRESS is \
                      the address of this etcd_member. The member leaves the cluster, and joins again with the new directory."
@@ -91,72 +91,84 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The data directory of a member can't be changed in place", detail)
                     .at(MEMBER.data_dir())
             }
-            MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
+            MemberBlockRefusal::AdoptionWithUpgrade {
+                running_version: old_dir,
+                planned_version: new_dir,
+            } => {
                 let detail = format!(
-                    "The member runs etcd {before} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
-                     {after} in a later apply. This step changed nothing.",
-                    before.minor()
+                    "The member runs etcd {old_dir} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
+                     {new_dir} in a later apply. This step changed nothing.",
+                    old_dir.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
-            MemberBlockRefusal::AdoptionDataUnplaced { server, why } => {
-                let detail = format!("On server {server}, {why}. This step changed nothing.");
+            MemberBlockRefusal::AdoptionDataDirUnusable { server, reason } => {
+                let detail = format!("On server {server}, {reason}. This step changed nothing.");
                 Diagnostic::error("The data of the member can't be adopted", detail).at(MEMBER.data_dir())
             }
-            MemberBlockRefusal::AdoptionFolderUnfit { server, commands } => {
+            MemberBlockRefusal::AdoptionEtcDirUnusable {
+                server,
+                repair_commands,
+            } => {
                 let detail = format!(
                     "The provider keeps the member's files below /etc/etcd. So only root may be able to change that directory, and the member's new \
                      user has to pass through it. This step changed nothing. Run these commands as root on server {server}, and plan again. The old service \
                      keeps its access and needs no restart, and no other user can read its files:\n\n  {}",
-                    commands.join("\n  ")
+                    repair_commands.join("\n  ")
                 );
                 Diagnostic::error("/etc/etcd belongs to the old installation", detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::AdoptionOptionsLost { server, lines } => {
+            MemberBlockRefusal::AdoptionOptionsLost { server, config_lines } => {
                 let detail = format!(
                     "The etcd on server {server} runs with options, and the etcd_member has no `config`. After the adoption the member would run \
-                     without them. This step changed nothing. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{lines}\n  }}"
+                     without them. This step changed nothing. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{config_lines}\n  }}"
                 );
                 Diagnostic::error("The adoption would lose options of the member", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::AdoptionOpensPeerPort {
                 server,
                 listener,
-                public,
+                public_address,
             } => {
                 let detail = format!(
                     "The member on server {server} has no TLS, and listens for peers only in its own network. With a `public_address` it would listen on \
                      {listener}, where anyone could read and change its data. Servers in one network need no public address. This step changed nothing. In the \
-                     etcd_server and in all import blocks, replace `public_address` with this, and plan again:\n\n  ssh = {{ host = {public:?} }}"
+                     etcd_server and in all import blocks, replace `public_address` with this, and plan again:\n\n  ssh = {{ host = {public_address:?} }}"
                 );
                 Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::AdoptionRevocationsLost { server, files } => {
+            MemberBlockRefusal::AdoptionRevocationsLost {
+                server,
+                revocation_list_files,
+            } => {
                 let detail = format!(
                     "The etcd on server {server} rejects the certificates that are revoked in {}. After the adoption the member would accept them \
                      again. This step changed nothing. Print their serial numbers there with `openssl crl -inform DER -noout -text -in FILE`, and list them \
                      in `tls.revoked` of the etcd_cluster. If there are none, set `revoked = []`.",
-                    files.join(" and ")
+                    revocation_list_files.join(" and ")
                 );
                 Diagnostic::error("The adoption would accept revoked certificates again", detail).at(MEMBER.cluster())
             }
-            MemberBlockRefusal::CipherSuitesUnusable { line } => {
+            MemberBlockRefusal::CipherSuitesUnusable { suggested_config_line } => {
                 let detail = format!(
                     "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. This member does not speak TLS \
-                     1.3, so every connection to it would fail. This step changed nothing. Put this line into `config`:\n\n  {line}"
+                     1.3, so every connection to it would fail. This step changed nothing. Put this line into `config`:\n\n  {suggested_config_line}"
                 );
                 Diagnostic::error("No cipher suite fits the member's certificates", detail).at(MEMBER.config())
             }
-            MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
+            MemberBlockRefusal::VersionOlderThanSnapshot {
+                version,
+                required_minor_version,
+            } => {
                 let detail = format!(
-                    "The snapshot to restore was taken with etcd 3.{needs}, and etcd {version} can't read it. This step changed nothing. Set `version` \
-                     to a release of 3.{needs}, or use a different snapshot."
+                    "The snapshot to restore was taken with etcd 3.{required_minor_version}, and etcd {version} can't read it. This step changed nothing. Set `version` \
+                     to a release of 3.{required_minor_version}, or use a different snapshot."
                 );
                 Diagnostic::error("The snapshot is from a newer version of etcd", detail).at(MEMBER.version())
             }
-            MemberBlockRefusal::QuotaBelowSize {
-                quota,
-                size,
+            MemberBlockRefusal::QuotaBelowDataSize {
+                quota_bytes,
+                size_bytes,
                 is_snapshot_size,
             } => {
                 let (what, other_way) = match is_snapshot_size {
@@ -167,46 +179,52 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     ),
                 };
                 let detail = format!(
-                    "The {what} has {size} bytes, and the quota would be {quota}. The whole cluster would refuse writes. This step changed nothing. Set \
+                    "The {what} has {size_bytes} bytes, and the quota would be {quota_bytes}. The whole cluster would refuse writes. This step changed nothing. Set \
                      `quota-backend-bytes` in `config` to {} or more.{other_way}",
-                    size.saturating_mul(2)
+                    size_bytes.saturating_mul(2)
                 );
                 Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())
             }
-            MemberBlockRefusal::VersionRevocationUnknown => {
+            MemberBlockRefusal::RevocationUnsupportedForVersion => {
                 let detail = "The cluster has `tls.revoked`. This provider can't configure revoked certificates for this version of etcd. Use an older \
                     version of etcd, or a newer version of the provider.";
                 Diagnostic::error("Certificates can't be revoked with this version of etcd", detail)
                     .at(MEMBER.version())
             }
-            MemberBlockRefusal::VersionRejectsSourceAddress { server, sources } => {
+            MemberBlockRefusal::VersionRejectsSourceAddress {
+                server,
+                source_addresses,
+            } => {
                 let detail = format!(
                     "Other servers see {server} connect from {}. The member's certificate does not have that address, so etcd 3.4 would reject its \
                      connections. Set egress_addresses = [\"{}\"] of the server {server}, or use etcd 3.5 or later, which accepts them.",
-                    sources.join(", "),
-                    sources.join("\", \"")
+                    source_addresses.join(", "),
+                    source_addresses.join("\", \"")
                 );
                 Diagnostic::error("The member's outgoing address is not in its certificate", detail)
                     .at(MEMBER.version())
             }
-            MemberBlockRefusal::VersionUnsupportedServer { name, why } => {
+            MemberBlockRefusal::ServerNeedsNewerVersion { server: name, reason } => {
                 let detail = format!(
-                    "The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
+                    "The server {name} of the cluster {reason}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
                         release of 3.4. Set `version` of every etcd_member to 3.5 or later. If the cluster already runs 3.4, upgrade it in an apply of \
                         its own, before you add or change server {name}."
                 );
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
             }
-            MemberBlockRefusal::LeavingNotAdopted { name, service } => {
+            MemberBlockRefusal::DeleteBeforeAdoption {
+                server: name,
+                old_service,
+            } => {
                 let detail = format!(
-                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. This step \
+                    "The member was imported, and still belongs to {old_service}. The provider does not remove a member that it has not adopted. This step \
                      changed nothing. To adopt the member, leave it in the configuration, and apply.\n\nIf you want to stop managing the cluster, replace each of \
                      its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  \
                      }}\n}}"
                 );
                 Diagnostic::error(format!("Member {name} was not adopted yet"), detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::LeavingNotLost { name } => {
+            MemberBlockRefusal::LostServerResponds { server: name } => {
                 let detail = format!(
                     "Server {name} responds, but the cluster's `recovery` lists it as lost. This step changed nothing. If the lost servers are back, \
                      remove `recovery`, put them back into the configuration, and apply. If only this server's data is gone, remove the server from \

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::warnings::Warning;
-use super::{decoded, drift, plan};
+use super::{decode_member, drift, plan};
 use crate::backend::etcd::member::parts::planned_restart_reasons;
 use crate::config::model::cluster_reference::REFERENCE;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -14,48 +14,48 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// What an update does to the member's process.
-enum Effect {
-    JoinsAgain,
-    Starts,
+enum UpdateEffect {
+    Rejoins,
+    StartsStoppedMember,
     /// It runs, and restarts for these reasons. There may be none.
-    Runs {
+    AlreadyRunning {
         reasons_from_changes: BTreeSet<RestartReason>,
         reasons_from_drift: BTreeSet<RestartReason>,
     },
 }
 
-impl Effect {
+impl UpdateEffect {
     fn from_plan(prior: &Value, planned: &Value) -> Self {
-        if drift::joins_again(prior) {
-            return Self::JoinsAgain;
+        if drift::needs_rejoin(prior) {
+            return Self::Rejoins;
         }
         if ServiceState::Stopped.is_recorded_in(prior) || ServiceState::Failed.is_recorded_in(prior) {
-            return Self::Starts;
+            return Self::StartsStoppedMember;
         }
-        let [reasons_from_changes, reasons_from_drift] = match (decoded(prior), decoded(planned)) {
+        let [reasons_from_changes, reasons_from_drift] = match (decode_member(prior), decode_member(planned)) {
             (Ok(before), Ok(after)) => planned_restart_reasons(&before, &after),
             _ => [[RestartReason::Configuration].into(), BTreeSet::new()],
         };
-        Self::Runs {
+        Self::AlreadyRunning {
             reasons_from_changes,
             reasons_from_drift,
         }
     }
 
     /// `None` for a member that does not run.
-    fn reasons(&self) -> Option<BTreeSet<RestartReason>> {
+    fn restart_reasons(&self) -> Option<BTreeSet<RestartReason>> {
         match self {
-            Self::Runs {
+            Self::AlreadyRunning {
                 reasons_from_changes,
                 reasons_from_drift,
             } => Some(reasons_from_changes | reasons_from_drift),
-            Self::JoinsAgain | Self::Starts => None,
+            Self::Rejoins | Self::StartsStoppedMember => None,
         }
     }
 
     /// The names of the reasons that are certain.
-    fn labels(&self) -> Vec<&'static str> {
-        let Self::Runs {
+    fn certain_reason_labels(&self) -> Vec<&'static str> {
+        let Self::AlreadyRunning {
             reasons_from_changes,
             reasons_from_drift,
         } = self
@@ -75,11 +75,11 @@ impl Effect {
     }
 
     /// `doubt`: the text for a plan that sees no reason for a restart, and can't rule one out.
-    fn text(&self, doubt: Option<&str>) -> String {
-        match (self, self.labels().as_slice()) {
-            (Self::JoinsAgain, _) => "joins again".to_owned(),
-            (Self::Starts, _) => "starts".to_owned(),
-            (_, []) if self.reasons().is_some_and(|reasons| !reasons.is_empty()) => {
+    fn last_change_text(&self, doubt: Option<&str>) -> String {
+        match (self, self.certain_reason_labels().as_slice()) {
+            (Self::Rejoins, _) => "joins again".to_owned(),
+            (Self::StartsStoppedMember, _) => "starts".to_owned(),
+            (_, []) if self.restart_reasons().is_some_and(|reasons| !reasons.is_empty()) => {
                 "restarts if the binary differs".to_owned()
             }
             (_, []) => doubt.unwrap_or("no restart").to_owned(),
@@ -89,19 +89,19 @@ impl Effect {
 }
 
 /// Whether the plan promised that the member keeps running.
-pub(super) fn is_ruled_out(private: &PrivateState) -> bool {
+pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
     private.planned_restart_reasons.as_ref().is_some_and(BTreeSet::is_empty)
 }
 
 /// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records the reasons for a restart in
 /// `private`, if the refresh has inspected the machine that the apply will change.
-pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
+pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
     private.planned_restart_reasons = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
     // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is unknown.
     let lacks_cluster = prior.get(REFERENCE.cluster_revision()).is_null();
-    if prior.is_null() || (is_unchanged(prior, planned) && !lacks_cluster) {
+    if prior.is_null() || (plan_changes_nothing(prior, planned) && !lacks_cluster) {
         return;
     }
     let number = before
@@ -111,7 +111,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
     }
-    let effect = Effect::from_plan(prior, planned);
+    let effect = UpdateEffect::from_plan(prior, planned);
     let doubt = if planned.get(MEMBER.member_id()).is_unknown() {
         Some("no restart, unless the machine is new")
     } else if lacks_cluster {
@@ -120,7 +120,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
         None
     };
     let reasons = effect
-        .reasons()
+        .restart_reasons()
         .filter(|_| doubt.is_none() && !private.has_flag(PrivateFlag::ServerNotObserved));
     private.planned_restart_reasons = reasons.map(|reasons| {
         reasons
@@ -129,11 +129,14 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value, private
             .collect()
     });
     let number = number.unwrap_or(0).saturating_add(1);
-    planned.set(MEMBER.last_change(), format!("#{number} {}", effect.text(doubt)));
+    planned.set(
+        MEMBER.last_change(),
+        format!("#{number} {}", effect.last_change_text(doubt)),
+    );
 }
 
 /// The protocol layer fills in the companions of `cluster` after this plan, and they follow from `cluster` itself.
-fn is_unchanged(prior: &Value, planned: &Value) -> bool {
+fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
     let mut attributes = planned.as_map().into_iter().flatten();
     attributes.all(|(name, value)| {
         ["cluster_revision", "cluster_carried_over"].contains(&name.as_str()) || prior.entry(name) == value
@@ -141,27 +144,27 @@ fn is_unchanged(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Announces a restart that `last_change` can't show yet, if the known part of the plan needs it already.
-pub(super) fn announce(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let is_running = ServiceState::Running.is_recorded_in(prior) && !drift::joins_again(prior);
+pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_running = ServiceState::Running.is_recorded_in(prior) && !drift::needs_rejoin(prior);
     if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
         return None;
     }
-    let mut assumed = unchanged_where_unknown(prior, planned);
+    let mut assumed = fill_unknowns_from_prior(prior, planned);
     // A new server may have unknown addresses, and restarts no member by itself.
     let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
     servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
     assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
-    let reasons = Effect::from_plan(prior, &plan::refine(prior, assumed).0).labels();
+    let reasons = UpdateEffect::from_plan(prior, &plan::plan_attributes(prior, assumed).0).certain_reason_labels();
     let server = planned.known(MEMBER.server())?;
     (!reasons.is_empty()).then(|| Warning::MemberRestarts { server, reasons }.into())
 }
 
-fn unchanged_where_unknown(prior: &Value, planned: &Value) -> Value {
+fn fill_unknowns_from_prior(prior: &Value, planned: &Value) -> Value {
     match planned {
         Value::Map(entries) => {
             let filled = entries
                 .iter()
-                .map(|(name, value)| (name.clone(), unchanged_where_unknown(prior.entry(name), value)));
+                .map(|(name, value)| (name.clone(), fill_unknowns_from_prior(prior.entry(name), value)));
             Value::Map(filled.collect())
         }
         known if known.is_wholly_known() => known.clone(),

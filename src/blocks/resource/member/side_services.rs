@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::warnings::Warning;
-use super::{DecodedMember, READ, download};
+use super::{DecodedMember, READ_TIMEOUT, download};
 use crate::backend::etcd::member::parts::leader_timer::{MissingTimerTools, missing_tools};
 use crate::backend::etcd::member::parts::reconnect;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -14,7 +14,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// The warnings of a refresh or an apply. `unmounted` is the mount point for snapshots, if nothing is mounted there.
-pub(super) fn warnings(
+pub(super) fn side_service_warnings(
     decoded: &DecodedMember,
     observed: &ObservedReconnect,
     lacks_etcdctl: bool,
@@ -35,7 +35,7 @@ pub(super) fn warnings(
         lacks_etcdctl,
     };
     let of_timer = leader_timer_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
-    let of_snapshots = unmounted.map(|point| Warning::SnapshotDiskNotMounted { server, point }.into());
+    let of_snapshots = unmounted.map(|mount_point| Warning::SnapshotDiskNotMounted { server, mount_point }.into());
     [not_closed.map(Diagnostic::from), of_timer, of_snapshots]
         .into_iter()
         .flatten()
@@ -58,7 +58,7 @@ pub(super) async fn check_leader_timer(
         return None;
     }
     let server = download::responding_server(connections, planned)?;
-    let host = connections.connect(&server, READ, false).await.ok()?;
+    let host = connections.connect(&server, READ_TIMEOUT, false).await.ok()?;
     let binary = planned.get(MEMBER.binary());
     let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
     let mut missing = missing_tools(&host, host_path).await.ok()?;

@@ -36,7 +36,7 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
 }
 
 /// Says where they go, where the configuration does not.
-pub(crate) fn refine(config: &Value, planned: &mut Value) {
+pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
     let cluster = planned.known(MEMBER.cluster().name());
     let cluster = cluster.and_then(|name| ClusterName::parse(name).ok());
     let directory = MEMBER.snapshots().directory();
@@ -58,11 +58,11 @@ pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagn
         &Value::Null
     };
     let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
-    Some(encryption::warning(&place, prior, planned)?.at(s3))
+    Some(encryption::bucket_encryption_warning(&place, prior, planned)?.at(s3))
 }
 
 /// Adds the key of the bucket, which only the configuration has.
-pub(crate) fn add_secret(member: &mut MemberModel, config: &Value) {
+pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value) {
     let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
     if let Some(s3) = s3 {
         let key = config.known(MEMBER.snapshots().s3().secret_key_wo());

@@ -31,26 +31,33 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcom
     ServiceState::Running.write_to(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
-        state.set(MEMBER.certificate_expiry(), expiry(&up.certificate_expiry));
+        state.set(
+            MEMBER.certificate_expiry(),
+            certificate_expiry_value(&up.certificate_expiry),
+        );
     }
     if state.get(MEMBER.certificate_serials()).is_unknown() {
         let none = up.certificates.is_empty();
         state.set(
             MEMBER.certificate_serials(),
-            if none { Value::Null } else { serials(&up.certificates) },
+            if none {
+                Value::Null
+            } else {
+                certificate_serials_value(&up.certificates)
+            },
         );
     }
     if state.get(MEMBER.certificates_issued()).is_unknown() {
         state.set(
             MEMBER.certificates_issued(),
-            super::lifetime::recorded(prior, &up.certificates),
+            super::certificate_lifetime::updated_certificates_issued(prior, &up.certificates),
         );
     }
     state.unknown_as_null()
 }
 
 /// Measurements cause no update, and a leader's delete has only its own state to choose a successor by.
-pub(super) fn remember_measurements(state: &mut Value, session: &Session) {
+pub(super) fn store_majority_round_trips(state: &mut Value, session: &Session) {
     if let Some(preference) = session.measurements.leader_preference() {
         let each = preference.majority_round_trips_ms.into_iter();
         let majority_round_trip_ms = Value::Map(each.map(|(server, ms)| (server, i64::from(ms).into())).collect());
@@ -61,20 +68,20 @@ pub(super) fn remember_measurements(state: &mut Value, session: &Session) {
     }
 }
 
-fn expiry(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
+fn certificate_expiry_value(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
     if ends.is_empty() {
         return Value::Null;
     }
-    let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| rfc3339(*end)).into());
+    let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| format_rfc3339(*end)).into());
     Value::from_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
 }
 
-pub(super) fn rfc3339(time: OffsetDateTime) -> String {
+pub(super) fn format_rfc3339(time: OffsetDateTime) -> String {
     time.format(&Rfc3339).unwrap_or_default()
 }
 
 /// The serial numbers of certificates in PEM, by file.
-pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
+pub(super) fn certificate_serials_value(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
     Value::Map(
         revocations::CERTIFICATE_FILE_STEMS

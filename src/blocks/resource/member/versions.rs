@@ -2,7 +2,7 @@
 
 use super::refusals::version_change_error;
 use super::warnings::Warning;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ, decoded};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
 use crate::backend::etcd::member::versions::{V2ApiUsage, VersionInspector};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradePath;
@@ -13,29 +13,32 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// etcd's guide asks for this patch level before an upgrade to 3.6.
-const ADVISED_BEFORE_3_6: (u64, u64, u64) = (3, 5, 32);
+const MIN_VERSION_ADVISED_BEFORE_3_6: (u64, u64, u64) = (3, 5, 32);
 
 impl MemberResource {
-    pub(super) async fn plan_version(&self, prior: &Value, planned: &Value) -> Diagnostics {
+    pub(super) async fn check_minor_version_change(&self, prior: &Value, planned: &Value) -> Diagnostics {
         let version = |block: &Value, name: Field<String>| Version::parse(block.known(name)?).ok();
-        let from = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
-        let (Some(from), Some(to)) = (from, version(planned, MEMBER.version())) else {
+        let running_version = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+        let (Some(running_version), Some(to)) = (running_version, version(planned, MEMBER.version())) else {
             return Diagnostics::new();
         };
-        let goes_back = match from.classify_change_to(&to) {
+        let goes_back = match running_version.classify_change_to(&to) {
             Ok(VersionChange::NextMinor) => false,
             Ok(VersionChange::PreviousMinor) => true,
             _ => return Diagnostics::new(),
         };
-        let Ok(decoded) = decoded(prior) else {
+        let Ok(decoded) = decode_member(prior) else {
             return Diagnostics::new();
         };
         let allowed = planned.get(MEMBER.allow_downgrade());
         let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
-        let mut said = match self.examine(&decoded, (&from, &to), allowed).await {
+        let mut said = match self
+            .check_change_against_cluster(&decoded, (&running_version, &to), allowed)
+            .await
+        {
             Some(said) => said,
             None if goes_back && !allowed => version_change_error(&VersionRefusal::Downgrade {
-                from: from.clone(),
+                from: running_version.clone(),
                 to: to.clone(),
             })
             .into(),
@@ -51,26 +54,32 @@ impl MemberResource {
         };
         if !goes_back
             && to.minor() == MinorVersion::V3_6
-            && from.major_minor_patch() < ADVISED_BEFORE_3_6
+            && running_version.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
             && is_first("old patch level")
         {
-            said.push(Warning::UpgradeFromOldPatch { from }.into());
+            said.push(Warning::UpgradeFromOldPatch { running_version }.into());
         }
         if !goes_back && !said.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
-            said.push(Warning::NoWayBack { cluster, after: to }.into());
+            said.push(
+                Warning::IrreversibleUpgrade {
+                    cluster,
+                    new_version: to,
+                }
+                .into(),
+            );
         }
         said
     }
 
     /// `None` if the server does not answer.
-    async fn examine(
+    async fn check_change_against_cluster(
         &self,
         decoded: &DecodedMember,
-        (from, to): (&Version, &Version),
+        (from, target_version): (&Version, &Version),
         allowed: bool,
     ) -> Option<Diagnostics> {
-        if to > from && to.minor() > MinorVersion::V3_6 {
+        if target_version > from && target_version.minor() > MinorVersion::V3_6 {
             return Some(Diagnostics::new());
         }
         let DecodedMember {
@@ -79,8 +88,12 @@ impl MemberResource {
             layout,
             ..
         } = decoded;
-        let host = self.connections.connect(member.server()?, READ, false).await.ok()?;
-        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ)
+        let host = self
+            .connections
+            .connect(member.server()?, READ_TIMEOUT, false)
+            .await
+            .ok()?;
+        let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ_TIMEOUT)
             .await
             .ok();
         let examined = VersionInspector {
@@ -96,21 +109,28 @@ impl MemberResource {
                 .should_report(what)
         };
         let cluster = member.cluster.name.as_str();
-        let said: Option<Diagnostic> = if to < from {
+        let said: Option<Diagnostic> = if target_version < from {
             let versions = examined
                 .query_versions(topology, Some(from.major_minor().1))
                 .await
                 .ok()?;
-            let way = |allowed| versions.downgrade_path(to.major_minor().1, allowed);
-            let (from, to) = (from.clone(), to.clone());
+            let way = |allowed| versions.downgrade_path(target_version.major_minor().1, allowed);
+            let (from, target_version) = (from.clone(), target_version.clone());
             match (way(allowed), way(false)) {
-                (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
-                (_, DowngradePath::NotPossible) => {
-                    is_first("downgrade").then(|| Warning::Downgrade { cluster, to }.into())
-                }
+                (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade {
+                    from,
+                    to: target_version,
+                })),
+                (_, DowngradePath::NotPossible) => is_first("downgrade").then(|| {
+                    Warning::Downgrade {
+                        cluster,
+                        target_version,
+                    }
+                    .into()
+                }),
                 _ => None,
             }
-        } else if to.minor() == MinorVersion::V3_6 {
+        } else if target_version.minor() == MinorVersion::V3_6 {
             match examined.detect_v2_api_usage(false).await.ok()? {
                 V2ApiUsage::HasKeys => Some(version_change_error(&member.v2_data_refusal(layout))),
                 V2ApiUsage::TracesOnly => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),

@@ -13,43 +13,43 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "member-locked-out")]
-    MemberLockedOut {
+    MemberCannotAccessFiles {
         server: &'a str,
-        why: String,
+        reason: String,
     },
     #[strum(serialize = "v2-keys-lost")]
     V2KeysLost,
     #[strum(serialize = "folder-reset-at-boot")]
-    FolderResetAtBoot {
+    DirPermissionsResetAtBoot {
         server: &'a str,
-        reset: crate::host::tmpfiles::LockoutRule,
+        tmpfiles_rule: crate::host::tmpfiles::LockoutRule,
     },
     /// Both servers have their round trips to a majority. `networks` is `None` if the cluster has leader networks already.
     #[strum(serialize = "leader-far")]
-    LeaderFar {
+    LeaderFarFromMajority {
         cluster: &'a str,
-        leader: (&'a str, u32),
-        nearer: (&'a str, u32),
-        id: u64,
-        networks: Option<BTreeSet<&'a str>>,
+        leader_and_round_trip: (&'a str, u32),
+        nearer_and_round_trip: (&'a str, u32),
+        nearer_member_id: u64,
+        suggested_networks: Option<BTreeSet<&'a str>>,
     },
     LeaderTimerToolsMissing {
         server: &'a str,
         missing: MissingTimerTools,
     },
     CipherSuitesOnlyRsa {
-        line: String,
+        suggested_config_line: String,
     },
     DownloadToolsMissing {
-        name: &'a str,
-        missing: Vec<&'a str>,
+        server: &'a str,
+        missing_tools: Vec<&'a str>,
     },
     SnapshotDiskNotMounted {
         server: &'a str,
-        point: &'a str,
+        mount_point: &'a str,
     },
     #[strum(serialize = "rollback-not-bumped")]
-    RollbackNotBumped {
+    RollbackRevisionNotBumped {
         version: Version,
     },
     RestoredWithoutCompaction {
@@ -61,9 +61,9 @@ pub(crate) enum Warning<'a> {
         arch: Arch,
     },
     #[strum(serialize = "upgrade-irreversible")]
-    NoWayBack {
+    IrreversibleUpgrade {
         cluster: &'a str,
-        after: Version,
+        new_version: Version,
     },
     CertificateLifetimeExtended {
         cluster: &'a str,
@@ -71,18 +71,18 @@ pub(crate) enum Warning<'a> {
     /// `listed` has the lines for `tls`.
     CertificatesLeftBehind {
         server: &'a str,
-        listed: String,
+        revocation_lines: String,
     },
     /// All numbers are bytes.
     DatabaseNearlyFull {
         cluster: &'a str,
         server: &'a str,
-        size: u64,
-        in_use: u64,
-        quota: u64,
+        size_bytes: u64,
+        in_use_bytes: u64,
+        quota_bytes: u64,
     },
     UpgradeFromOldPatch {
-        from: Version,
+        running_version: Version,
     },
     UpgradeRestartsTwice {
         cluster: &'a str,
@@ -93,17 +93,17 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "cluster-downgrade")]
     Downgrade {
         cluster: &'a str,
-        to: Version,
+        target_version: Version,
     },
     /// `target` is a minor version.
     DowngradeUnfinished {
         cluster: &'a str,
-        target: u64,
+        target_minor: u64,
     },
     #[strum(serialize = "founded-beside-snapshots")]
     BootstrappedEmptyDespiteSnapshots {
         cluster: &'a str,
-        file: &'a str,
+        snapshot_file: &'a str,
     },
     MemberRestarts {
         server: &'a str,
@@ -114,17 +114,17 @@ pub(crate) enum Warning<'a> {
         error: String,
     },
     #[strum(serialize = "member-unresponsive")]
-    MemberSilent {
+    MemberUnresponsive {
         server: &'a str,
-        has_quorum_without: bool,
-        log: String,
+        others_have_quorum: bool,
+        log_tail: String,
     },
     MemberReceivingDatabase {
         server: &'a str,
-        arrived: u64,
+        received_bytes: u64,
     },
     #[strum(serialize = "member-data-invalid")]
-    MemberNotItself {
+    MemberHasWrongData {
         server: &'a str,
         advice: String,
     },
@@ -137,37 +137,37 @@ pub(crate) enum Warning<'a> {
         error: String,
     },
     #[strum(serialize = "member-not-changed")]
-    MemberNotChanged {
+    UpdatePostponed {
         server: &'a str,
         error: String,
     },
     #[strum(serialize = "others-not-verified")]
-    OthersNotVerified {
+    OtherMembersNotVerified {
         server: &'a str,
-        others: &'a [String],
+        unverified_members: &'a [String],
     },
     #[strum(serialize = "peers-not-connected")]
-    PeersNotDialled {
+    MovedPeersNotDialed {
         server: &'a str,
-        left: &'a [String],
+        peer_messages: &'a [String],
     },
     #[strum(serialize = "member-forgotten")]
-    MemberForgotten {
-        name: &'a str,
+    MemberOnlyRemovedFromState {
+        server: &'a str,
     },
     #[strum(serialize = "server-left-behind")]
-    ServerLeftBehind {
-        name: &'a str,
-        was_last: bool,
-        to_revoke: Option<String>,
-        command: String,
-        data: String,
+    FilesLeftOnServer {
+        server: &'a str,
+        was_last_member: bool,
+        revocation_lines: Option<String>,
+        cleanup_command: String,
+        data_dir: String,
         error: String,
     },
     LastMemberStopped {
-        name: &'a str,
+        server: &'a str,
         cluster: &'a str,
-        data: String,
+        data_dir: String,
     },
 }
 
@@ -175,9 +175,9 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::MemberLockedOut { server, why } => {
+            Warning::MemberCannotAccessFiles { server, reason } => {
                 let detail = format!(
-                    "On server {server}, {why}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
+                    "On server {server}, {reason}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
                      Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Import and adoption\"."
                 );
                 Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
@@ -187,19 +187,22 @@ impl From<Warning<'_>> for Diagnostic {
                     `/v2/keys/?recursive=true` of a running member, which needs no quorum. Write those keys again afterwards.";
                 Diagnostic::warning(code, "A recovery or a restore loses the keys of the v2 API", detail)
             }
-            Warning::FolderResetAtBoot { server, reset } => Diagnostic::warning(
+            Warning::DirPermissionsResetAtBoot { server, tmpfiles_rule } => Diagnostic::warning(
                 code,
                 format!("A reboot may lock the member on {server} out of its directories"),
-                format!("On server {server}, {reset}"),
+                format!("On server {server}, {tmpfiles_rule}"),
             ),
-            Warning::LeaderTimerToolsMissing { server, missing } => {
+            Warning::LeaderTimerToolsMissing {
+                server,
+                missing: missing_tools,
+            } => {
                 let steps = [
                     (
-                        missing.lacks_ss,
+                        missing_tools.lacks_ss,
                         "It lacks `ss`: install the package iproute2 or iproute. ",
                     ),
                     (
-                        missing.lacks_etcdctl,
+                        missing_tools.lacks_etcdctl,
                         "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
                     ),
                 ];
@@ -214,10 +217,10 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("The leader timer can't work on {server}"), detail)
             }
-            Warning::CipherSuitesOnlyRsa { line } => {
+            Warning::CipherSuitesOnlyRsa { suggested_config_line } => {
                 let detail = format!(
                     "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. A client that does not speak TLS \
-                     1.3 can't connect. Put this line into `config`:\n\n  {line}"
+                     1.3 can't connect. Put this line into `config`:\n\n  {suggested_config_line}"
                 );
                 Diagnostic::warning(
                     code,
@@ -226,18 +229,21 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::DownloadToolsMissing { name, missing } => {
+            Warning::DownloadToolsMissing {
+                server: name,
+                missing_tools,
+            } => {
                 let detail = format!(
                     "The server needs these programs to download and unpack etcd: {}. Unless another resource installs them first, the apply fails at \
                      this member. Install the programs there, or set `binary.upload` or `binary.host_path`.",
-                    missing.join(", ")
+                    missing_tools.join(", ")
                 );
                 Diagnostic::warning(code, format!("Server {name} can't download etcd yet"), detail).at(MEMBER.version())
             }
-            Warning::SnapshotDiskNotMounted { server, point } => {
+            Warning::SnapshotDiskNotMounted { server, mount_point } => {
                 let detail = format!(
-                    "Nothing is mounted at {point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
-                     nothing below it, and scheduled snapshots fail. etcd is not affected. Attach the disk, run `mount {point}` on the server as root, \
+                    "Nothing is mounted at {mount_point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
+                     nothing below it, and scheduled snapshots fail. etcd is not affected. Attach the disk, run `mount {mount_point}` on the server as root, \
                      and apply."
                 );
                 Diagnostic::warning(
@@ -247,7 +253,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.snapshots().directory())
             }
-            Warning::RollbackNotBumped { version } => {
+            Warning::RollbackRevisionNotBumped { version } => {
                 let detail = format!(
                     "etcd {version} has no `--bump-revision`, so the cluster will reuse the revisions since the snapshot, and a watch misses those \
                      writes without an error. After the apply, restart every client that watches. Or first upgrade to etcd 3.4.27, 3.5.10 or later."
@@ -275,25 +281,26 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
-            Warning::NoWayBack { cluster, after } => {
-                let twice = if after.minor() == MinorVersion::V3_7 {
+            Warning::IrreversibleUpgrade { cluster, new_version } => {
+                let twice = if new_version.minor() == MinorVersion::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
                 } else {
                     ""
                 };
-                let (from, to) = (after.major_minor().1 - 1, after.major_minor().1);
-                let back = match after.minor() {
+                let (running_version, target_version) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
+                let back = match new_version.minor() {
                     MinorVersion::V3_4 | MinorVersion::V3_5 => "After that, a downgrade is not possible",
                     _ => {
                         "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
                     }
                 };
                 let detail = format!(
-                    "When all members run {after}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {back}. Take a \
+                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{running_version} no longer starts on that data. {back}. Take a \
                      snapshot of the cluster before you apply.{twice} The members are upgraded one at a time."
                 );
-                let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
+                let summary =
+                    format!("Cluster {cluster} converts its data from etcd 3.{running_version} to 3.{target_version}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::CertificateLifetimeExtended { cluster } => {
@@ -306,10 +313,13 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::CertificatesLeftBehind { server, listed } => {
+            Warning::CertificatesLeftBehind {
+                server,
+                revocation_lines,
+            } => {
                 let detail = format!(
                     "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
-                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{listed}The guide \"A server \
+                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{revocation_lines}The guide \"A server \
                      that was stolen\" has the steps."
                 );
                 Diagnostic::warning(
@@ -321,20 +331,20 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::DatabaseNearlyFull {
                 cluster,
                 server,
-                size,
-                in_use,
-                quota,
+                size_bytes,
+                in_use_bytes,
+                quota_bytes,
             } => {
-                let way = match in_use < size / 2 {
+                let way = match in_use_bytes < size_bytes / 2 {
                     true => "Most of the file is free space.".to_owned(),
                     false => format!(
                         "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
                          If the data itself is that large, set `quota-backend-bytes` to {}.",
-                        quota.saturating_mul(2)
+                        quota_bytes.saturating_mul(2)
                     ),
                 };
                 let detail = format!(
-                    "On server {server} the database file has {size} bytes of a quota of {quota}, and {in_use} bytes are in use. At the quota the \
+                    "On server {server} the database file has {size_bytes} bytes of a quota of {quota_bytes}, and {in_use_bytes} bytes are in use. At the quota the \
                      cluster refuses writes. {way} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
                      server at a time."
                 );
@@ -345,9 +355,9 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::UpgradeFromOldPatch { from } => {
+            Warning::UpgradeFromOldPatch { running_version } => {
                 let detail = format!(
-                    "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
+                    "The members run {running_version}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
                      first, and apply. Then upgrade to 3.6 in a second apply."
                 );
                 Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
@@ -370,25 +380,28 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.version())
             }
-            Warning::Downgrade { cluster, to } => {
+            Warning::Downgrade {
+                cluster,
+                target_version,
+            } => {
                 let detail = format!(
-                    "All members convert their data for etcd {}, and then restart one at a time with {to}. Take a snapshot of the cluster before \
+                    "All members convert their data for etcd {}, and then restart one at a time with {target_version}. Take a snapshot of the cluster before \
                      you apply, and set the same `version` on all members.",
-                    to.minor()
+                    target_version.minor()
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be downgraded"), detail).at(MEMBER.version())
             }
-            Warning::LeaderFar {
+            Warning::LeaderFarFromMajority {
                 cluster,
-                leader: (leader, far),
-                nearer: (nearer, near),
-                id,
-                networks,
+                leader_and_round_trip: (leader, far),
+                nearer_and_round_trip: (nearer, near),
+                nearer_member_id,
+                suggested_networks,
             } => {
-                let lasting = match networks {
-                    Some(networks) => format!(
+                let lasting = match suggested_networks {
+                    Some(suggested_networks) => format!(
                         "To have the leadership return by itself after reboots and crashes, add this line to the etcd_cluster:\n\n  leader_networks = {:?}",
-                        Vec::from_iter(networks)
+                        Vec::from_iter(suggested_networks)
                     ),
                     None => format!(
                         "Once `leader_networks` is applied, a timer moves the leadership while all members are healthy, at most once in five minutes. \
@@ -398,7 +411,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "Every write waits for the leader's round trip to a majority. That takes {far} ms from {leader}, which leads, and {near} ms from \
                      {nearer}. A move fails the writes in flight. To move the leadership now, run as root on {leader}:\n\n  \
-                     etcdctl-{cluster} move-leader {id:x}\n\n{lasting}"
+                     etcdctl-{cluster} move-leader {nearer_member_id:x}\n\n{lasting}"
                 );
                 Diagnostic::warning(
                     code,
@@ -406,10 +419,10 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::DowngradeUnfinished { cluster, target } => {
+            Warning::DowngradeUnfinished { cluster, target_minor } => {
                 let detail = format!(
-                    "The cluster operates at etcd version 3.{target}, but not all members run that version. To finish the downgrade, set `version` \
-                     of all members to a release of 3.{target}, and apply. To stay with the newer version, run as root on a server that still has \
+                    "The cluster operates at etcd version 3.{target_minor}, but not all members run that version. To finish the downgrade, set `version` \
+                     of all members to a release of 3.{target_minor}, and apply. To stay with the newer version, run as root on a server that still has \
                      it:\n\n  etcdctl-{cluster} downgrade cancel"
                 );
                 Diagnostic::warning(
@@ -419,9 +432,9 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.version())
             }
-            Warning::BootstrappedEmptyDespiteSnapshots { cluster, file } => {
+            Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file } => {
                 let detail = format!(
-                    "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this cluster \
+                    "The bucket has snapshots of an earlier cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this cluster \
                      never deletes them. If you wanted an empty cluster, no action is needed. If you meant to restore, run `terraform destroy`, set \
                      `restore` of the etcd_cluster, and apply again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
                 );
@@ -439,33 +452,33 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("Keeping the last known state. {error}");
                 Diagnostic::warning(code, format!("The state of member {server} could not be read"), detail)
             }
-            Warning::MemberSilent {
+            Warning::MemberUnresponsive {
                 server,
-                has_quorum_without,
-                log,
+                others_have_quorum,
+                log_tail,
             } => {
-                let others = match has_quorum_without {
+                let unverified_members = match others_have_quorum {
                     true => "The other members have a quorum without this member.",
                     false => {
                         "The member may be waiting for a quorum: too few of the other servers were reached to tell."
                     }
                 };
                 let detail = format!(
-                    "{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log}"
+                    "{unverified_members} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log_tail}"
                 );
                 let summary = format!("The member on server {server} is running but does not respond");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::MemberReceivingDatabase { server, arrived } => {
+            Warning::MemberReceivingDatabase { server, received_bytes } => {
                 let detail = format!(
                     "{} MB have arrived, and the member responds when it has the rest. Don't restart the member or the leader: the transfer would \
                      start again. The transfer continues without Terraform, and `terraform apply` waits for it.",
-                    arrived / 1_000_000
+                    received_bytes / 1_000_000
                 );
                 let summary = format!("The member on server {server} is still receiving the leader's database");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::MemberNotItself { server, advice } => {
+            Warning::MemberHasWrongData { server, advice } => {
                 let summary = format!("The member on server {server} has damaged or wrong data");
                 Diagnostic::warning(code, summary, advice).at(MEMBER.server())
             }
@@ -488,19 +501,22 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberNotVerified { server, error } => {
                 Diagnostic::warning(code, format!("Member {server} is not verified"), error)
             }
-            Warning::MemberNotChanged { server, error } => {
+            Warning::UpdatePostponed { server, error } => {
                 let detail = format!(
                     "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member needs \
                      that list only to start without data. Apply again when the server responds, to bring the configuration up to date. {error}"
                 );
                 Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
             }
-            Warning::OthersNotVerified { server, others } => {
+            Warning::OtherMembersNotVerified {
+                server,
+                unverified_members,
+            } => {
                 let detail = format!(
                     "These members of the cluster did not answer before {server} was changed: {}. So the provider could not verify that they and \
                      {server} reach each other. The cluster has a quorum without them, but tolerates fewer failures. Run `terraform plan` to see the \
                      state of these members, and bring them back.",
-                    others.join(", ")
+                    unverified_members.join(", ")
                 );
                 Diagnostic::warning(
                     code,
@@ -508,47 +524,51 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::PeersNotDialled { server, left } => {
+            Warning::MovedPeersNotDialed { server, peer_messages } => {
                 let summary = format!("Member {server} is not connected to all peers at their new addresses");
-                let detail = format!("Addresses have changed, and {}.", left.join("; "));
+                let detail = format!("Addresses have changed, and {}.", peer_messages.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
-            Warning::MemberForgotten { name } => {
+            Warning::MemberOnlyRemovedFromState { server: name } => {
                 let detail = "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.";
                 Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail)
                     .at(MEMBER.server())
             }
-            Warning::ServerLeftBehind {
-                name,
-                was_last,
-                to_revoke,
-                command,
-                data,
+            Warning::FilesLeftOnServer {
+                server: name,
+                was_last_member,
+                revocation_lines: to_revoke,
+                cleanup_command,
+                data_dir,
                 error,
             } => {
-                let outcome = if was_last {
+                let outcome = if was_last_member {
                     "The member was the last of its cluster. If etcd is running on the server, it was not stopped."
                 } else {
                     "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
                      removal itself needs no further action."
                 };
                 let revoke = match to_revoke {
-                    Some(listed) => format!(
-                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then rotate the \
+                    Some(revocation_lines) => format!(
+                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{revocation_lines}Then rotate the \
                          CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
                     ),
                     None => String::new(),
                 };
                 let detail = format!(
-                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nNever run that on a new machine at its \
-                     address. The member's data stays in {data}. The server could not be reached: {error}"
+                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {cleanup_command}\n\nNever run that on a new machine at its \
+                     address. The member's data stays in {data_dir}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("The member's files stay on server {name}"), detail)
                     .at(MEMBER.server())
             }
-            Warning::LastMemberStopped { name, cluster, data } => {
+            Warning::LastMemberStopped {
+                server: name,
+                cluster,
+                data_dir,
+            } => {
                 let detail = format!(
-                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} until the cluster is destroyed. If \
+                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data_dir} until the cluster is destroyed. If \
                      you are destroying the cluster, no action is needed. To keep the cluster, put the member on {name} back into the configuration: it \
                      then continues with its data. Until then no other member can join."
                 );

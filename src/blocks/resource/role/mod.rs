@@ -26,7 +26,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
-const KIND: &str = "role";
+const ENTITY_KIND: &str = "role";
 
 pub struct RoleResource {
     connections: Arc<Connections>,
@@ -43,9 +43,9 @@ impl RoleResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
+        let (name, thing) = (role_name(state), AccessEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::join!(
-            observe(&api, &name),
+            observe_permissions(&api, &name),
             thing.refreshed_private_state(&api, &request.private)
         );
         let (observed, private) = (observed?, private?);
@@ -53,24 +53,28 @@ impl RoleResource {
             let mut now = state.clone();
             now.set(
                 ROLE.permissions(),
-                permissions::as_configured(state.get(ROLE.permissions()), &observed),
+                permissions::to_attribute_value(state.get(ROLE.permissions()), &observed),
             );
             (now, private)
         }))
     }
 
-    async fn make(api: &MemberApi, request: &ApplyRequest, claim: &mut EntityClaim<'_>) -> Result<(), AccessError> {
+    async fn reconcile_role(
+        api: &MemberApi,
+        request: &ApplyRequest,
+        claim: &mut EntityClaim<'_>,
+    ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take_ownership(api, true).await?;
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(());
         }
-        let name = &name(planned);
-        let observed = observe(api, name).await?;
+        let name = &role_name(planned);
+        let observed = observe_permissions(api, name).await?;
         let wanted = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.was_left_by_previous_owner();
         let mut calls = access::calls_to_reconcile_role(name, &wanted, observed.as_ref(), ours)?;
-        let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
+        let is_all_shown = !permissions::has_withheld_range(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !updating::cluster_data_was_replaced(prior, planned) {
             // The plan did not show a permission that was granted after it.
             let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
@@ -81,14 +85,14 @@ impl RoleResource {
         perform_calls(api, calls, None).await
     }
 
-    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let what = format!("The role {}", name(&request.planned));
+    async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
+        let what = format!("The role {}", role_name(&request.planned));
         let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
-            Self::make(api, &request, claim).await
+            Self::reconcile_role(api, &request, claim).await
         };
         updating::create_or_update(
             &self.connections,
-            (KIND, &what, ROLE.permissions().to_path()),
+            (ENTITY_KIND, &what, ROLE.permissions().to_path()),
             &request,
             work,
         )
@@ -99,8 +103,8 @@ impl RoleResource {
         let api = &TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        let name = &name(prior);
-        let thing = AccessEntity::from_block(KIND, prior);
+        let name = &role_name(prior);
+        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
         if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
@@ -108,7 +112,7 @@ impl RoleResource {
         if thing.is_being_replaced(private) {
             return Ok(thing.leave_to_successor(api).await?);
         }
-        let there = observe(api, name).await?.is_some();
+        let there = observe_permissions(api, name).await?.is_some();
         perform_calls(
             api,
             access::calls_to_delete_role(name, there, is_auth_enabled(api).await?)?,
@@ -119,11 +123,11 @@ impl RoleResource {
     }
 }
 
-async fn observe(api: &MemberApi, name: &str) -> Result<Option<Permissions>, AccessError> {
+async fn observe_permissions(api: &MemberApi, name: &str) -> Result<Option<Permissions>, AccessError> {
     Ok(api.role_permissions(name, REFRESH_TIMEOUT).await?)
 }
 
-fn name(block: &Value) -> String {
+fn role_name(block: &Value) -> String {
     block.known(ROLE.name()).unwrap_or_default().to_owned()
 }
 
@@ -161,20 +165,20 @@ impl Resource for RoleResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        plan_resource(&self.connections, KIND, request)
+        plan_resource(&self.connections, ENTITY_KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        plan_destroy(&self.connections, KIND, prior, &private).await
+        plan_destroy(&self.connections, ENTITY_KIND, prior, &private).await
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
-        let what = format!("The role {}", name(&request.state));
+        let what = format!("The role {}", role_name(&request.state));
         let mut response = refresh_response(&self.connections, &what, request, found).await;
-        if permissions::has_withheld(response.state.get(ROLE.permissions())) {
+        if permissions::has_withheld_range(response.state.get(ROLE.permissions())) {
             let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
-            let role = &name(&response.state);
+            let role = &role_name(&response.state);
             response
                 .diagnostics
                 .push(AccessWarning::UnrepresentablePermission { cluster, role }.into());
@@ -183,16 +187,16 @@ impl Resource for RoleResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_role(&request.prior, &request.private).await;
-        let what = format!("The role {}", name(&request.prior));
-        delete_response(&self.connections, (KIND, &what), request, outcome).await
+        let what = format!("The role {}", role_name(&request.prior));
+        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permi
             ));
             continue;
         };
-        match range(one) {
+        match parse_key_range(one) {
             Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
             Ok(range) => {
                 if all.insert(range, access).is_some_and(|before| before != access) {
@@ -39,7 +39,7 @@ pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permi
     all
 }
 
-fn range(one: &Value) -> Result<KeyRange, crate::core::access::RangeError> {
+fn parse_key_range(one: &Value) -> Result<KeyRange, crate::core::access::RangeError> {
     let text = |name: Field<String>| one.known(name);
     KeyRange::new(
         text(PERMISSION.key()),
@@ -57,7 +57,7 @@ fn describe_range(one: &Value) -> String {
 }
 
 /// The observed permissions, written as in `before` if they mean the same.
-pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
+pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Value {
     let known = before.as_list().unwrap_or_default();
     if observed.is_empty() && known.is_empty() {
         return before.clone();
@@ -66,7 +66,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
     let mut all = Vec::new();
     for one in known {
         let access = one.known(PERMISSION.access()).and_then(AccessLevel::parse);
-        if let (Ok(range), Some(access)) = (range(one), access)
+        if let (Ok(range), Some(access)) = (parse_key_range(one), access)
             && left.get(&range) == Some(&access)
         {
             left.remove(&range);
@@ -89,7 +89,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
 }
 
 /// Whether a refresh has found a permission whose range can't be given to Terraform.
-pub(super) fn has_withheld(permissions: &Value) -> bool {
+pub(super) fn has_withheld_range(permissions: &Value) -> bool {
     let has_no_range = |one: &Value| one.get(PERMISSION.key()).is_null() && one.get(PERMISSION.prefix()).is_null();
     permissions.as_list().unwrap_or_default().iter().any(has_no_range)
 }
@@ -115,26 +115,26 @@ mod tests {
         range.set("range_end", "b");
         let before = Value::List(vec![range.clone(), permission("write", "key", "x")]);
         let observed = parse(&before, &mut Diagnostics::new());
-        assert_eq!(as_configured(&before, &observed), before);
+        assert_eq!(to_attribute_value(&before, &observed), before);
         let after = parse(
             &Value::List(vec![range.clone(), permission("readwrite", "prefix", "/")]),
             &mut Diagnostics::new(),
         );
         let now = Value::List(vec![range, permission("readwrite", "prefix", "/")]);
-        assert_eq!(as_configured(&before, &after), now);
+        assert_eq!(to_attribute_value(&before, &after), now);
     }
 
     #[test]
     fn a_range_is_exact_or_withheld() {
         let found = |key: &[u8], end: &[u8]| {
-            as_configured(
+            to_attribute_value(
                 &Value::Null,
                 &[(KeyRange::from_bytes(key, end), AccessLevel::Read)].into(),
             )
         };
         let exact = found("a\u{a0}\r\n".as_bytes(), b"");
         assert_eq!(exact, Value::List(vec![permission("read", "key", "a\u{a0}\r\n")]));
-        assert!(!has_withheld(&exact) && has_withheld(&found(b"a", b"\xff")));
+        assert!(!has_withheld_range(&exact) && has_withheld_range(&found(b"a", b"\xff")));
     }
 
     #[test]

@@ -14,15 +14,15 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// The checks that need the machine's facts.
-pub(super) fn check(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
+pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let name = &server.name;
     let private: Option<IpAddr> = server.private_address.parse().ok();
     if private.is_some_and(|address| !facts.addresses.contains(&address)) {
         let (address, actual_addresses) = (&server.private_address, &facts.addresses);
         diagnostics.push(
-            ServerRefusal::AddressMissing {
-                name,
+            ServerRefusal::PrivateAddressMissing {
+                server: name,
                 address,
                 actual_addresses,
             }
@@ -33,20 +33,20 @@ pub(super) fn check(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
         diagnostics.push(refusals::SharedRefusal::SshForwardingDisabled { server: name }.into());
     }
     if let Some((summary, detail)) = facts.init_system.unsupported_error(name) {
-        diagnostics.push(ServerRefusal::InitUnsupported { summary, detail }.into());
+        diagnostics.push(ServerRefusal::InitSystemUnsupported { summary, detail }.into());
     }
     diagnostics
 }
 
 /// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
-pub(super) fn refuse_lockout(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn lockout_error(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let near_end = |block| {
         model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_port_on_relay())
     };
-    let port = near_end(prior)??;
+    let link_port = near_end(prior)??;
     let mut reached = planned.clone();
     ssh_access::resolve_ssh_route(connections, &mut reached);
-    let uses_it = reached.known(SERVER.ssh().port()) == Some(port.into())
+    let uses_it = reached.known(SERVER.ssh().port()) == Some(link_port.into())
         && matches!(reached.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    (uses_it && near_end(planned)? != Some(port)).then(|| ServerRefusal::Lockout { port }.into())
+    (uses_it && near_end(planned)? != Some(link_port)).then(|| ServerRefusal::TerraformLockedOut { link_port }.into())
 }

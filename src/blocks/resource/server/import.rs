@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn identity() -> Vec<Attribute> {
+pub(super) fn identity_attributes() -> Vec<Attribute> {
     vec![
         SERVER.name().as_described_input("The name of the server.").required(),
         SERVER
@@ -26,7 +26,7 @@ pub(super) fn identity() -> Vec<Attribute> {
 }
 
 impl ServerResource {
-    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+    pub(super) async fn import_server(&self, request: &ImportRequest) -> ImportResponse {
         let found = match import_id::parse_server_import(request) {
             Ok(given) => self.read_state_from_machine(given).await,
             Err(diagnostics) => Err(diagnostics),

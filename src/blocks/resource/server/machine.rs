@@ -9,12 +9,12 @@ use crate::host::HostFacts;
 
 /// A server's private state: its machine, as the last refresh or change saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Machine {
+pub(super) struct MachineRecord {
     /// See [`HostFacts::machine_identity`].
     identity: String,
 }
 
-impl Machine {
+impl MachineRecord {
     pub(super) fn from_facts(facts: &HostFacts) -> Self {
         Self {
             identity: facts.machine_identity.clone(),
@@ -22,11 +22,11 @@ impl Machine {
     }
 
     /// `None` for a server that an earlier release created, until its next refresh.
-    pub(super) fn read(private: &[u8]) -> Option<Self> {
+    pub(super) fn decode(private: &[u8]) -> Option<Self> {
         serde_json::from_slice(private).ok()
     }
 
-    pub(super) fn write(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 }

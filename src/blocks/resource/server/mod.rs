@@ -33,17 +33,17 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use checks::{check, refuse_lockout};
-use machine::Machine;
+use checks::{check_host_facts, lockout_error};
+use machine::MachineRecord;
 use refusals::ServerRefusal;
 use warnings::Warning;
 
 /// How long a machine may take to appear, by default.
-const CREATE: Duration = Duration::from_secs(300);
+const DEFAULT_CREATE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long an update waits for a machine that is where it was: it may be starting again.
-const KNOWN: Duration = Duration::from_secs(60);
+const KNOWN_MACHINE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a refresh waits for a machine that does not answer.
-const READ: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 attributes! {
     /// The attributes that `etcd_server` has next to the arguments of every server.
@@ -78,7 +78,7 @@ attributes! {
 pub struct ServerResource {
     connections: Arc<Connections>,
     /// The servers that this process has refreshed and not planned yet, each by its name and place.
-    refreshed: Mutex<BTreeSet<String>>,
+    refreshed_servers: Mutex<BTreeSet<String>>,
 }
 
 impl ServerResource {
@@ -86,38 +86,42 @@ impl ServerResource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
-            refreshed: Mutex::default(),
+            refreshed_servers: Mutex::default(),
         }
     }
 
-    fn note_refreshed(&self, state: &Value) {
-        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
-        refreshed.insert(label(state));
+    fn record_refreshed(&self, state: &Value) {
+        let mut refreshed = self.refreshed_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.insert(server_key(state));
     }
 
     /// Whether a refresh came before this plan. None comes before the plan that Terraform makes during an apply.
-    fn take_refreshed(&self, state: &Value) -> bool {
-        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
-        refreshed.remove(&label(state))
+    fn take_refreshed_flag(&self, state: &Value) -> bool {
+        let mut refreshed = self.refreshed_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.remove(&server_key(state))
     }
 
     /// Connects and learns the facts, with the checks that need the machine. `patient` waits for a machine that is
     /// only just being created.
-    async fn observe(&self, server: &ServerModel, patient: Option<Duration>) -> Result<Observed, Diagnostic> {
-        let within = patient.unwrap_or(READ);
-        let deadline = Instant::now() + within;
+    async fn observe(&self, server: &ServerModel, patient: Option<Duration>) -> Result<ObservedMachine, Diagnostic> {
+        let timeout = patient.unwrap_or(READ_TIMEOUT);
+        let deadline = Instant::now() + timeout;
         let host = self
             .connections
-            .connect(server, within, patient.is_some())
+            .connect(server, timeout, patient.is_some())
             .await
-            .map_err(|error| not_reached(server, &error))?;
+            .map_err(|error| connection_error(server, &error))?;
         let facts = loop {
             let facts = match patient {
                 Some(_) => host.facts().await,
                 None => self.connections.host_facts(server, &host).await,
             };
             let facts = facts.map_err(|error| {
-                Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
+                Diagnostic::error(
+                    format!("Server {} can't be used", server.name),
+                    format_error_chain(&error),
+                )
+                .at(SERVER.ssh())
             })?;
             let starting = facts.cloud_init == Some(CloudInitStatus::Running);
             if !starting || patient.is_none() {
@@ -125,19 +129,19 @@ impl ServerResource {
             }
             if Instant::now() > deadline {
                 let name = &server.name;
-                return Err(ServerRefusal::CloudInitUnfinished { name, within }.into());
+                return Err(ServerRefusal::CloudInitUnfinished { server: name, timeout }.into());
             }
             self.connections
                 .sleep_unless_stopped(Duration::from_secs(2))
                 .await
-                .map_err(|error| not_reached(server, &error))?;
+                .map_err(|error| connection_error(server, &error))?;
         };
-        Ok(Observed { host, facts })
+        Ok(ObservedMachine { host, facts })
     }
 
     /// A machine that shows the key that was pinned is the same one, wherever it is now. Another one's key is looked up in
     /// known_hosts, as that of a new server.
-    async fn same_or_other(
+    async fn pin_prior_key_if_same_machine(
         &self,
         mut server: ServerModel,
         before: Option<&str>,
@@ -150,14 +154,14 @@ impl ServerResource {
         match self.connections.connect(&server, within, true).await {
             Ok(_) => {}
             Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
-            Err(error) => return Err(not_reached(&server, &error)),
+            Err(error) => return Err(connection_error(&server, &error)),
         }
         Ok(server)
     }
 
     /// A look without patience. A server that is down must not stop the others from being managed.
-    async fn observe_for_refresh(&self, server: &ServerModel) -> Result<Observed, Diagnostics> {
-        if let Err(error) = self.connections.connect(server, READ, false).await {
+    async fn observe_for_refresh(&self, server: &ServerModel) -> Result<ObservedMachine, Diagnostics> {
+        if let Err(error) = self.connections.connect(server, READ_TIMEOUT, false).await {
             let unseen = UnobservedServer {
                 connections: &self.connections,
                 name: &server.name,
@@ -172,8 +176,8 @@ impl ServerResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut diagnostics = Diagnostics::new();
-        let (state, private) = match self.change(&request, &mut diagnostics).await {
-            Ok(Some((state, machine))) => (state, machine.write()),
+        let (state, private) = match self.observe_and_build_state(&request, &mut diagnostics).await {
+            Ok(Some((state, machine))) => (state, machine.encode()),
             outcome => {
                 diagnostics.extend(outcome.err());
                 (request.prior, request.private)
@@ -187,11 +191,11 @@ impl ServerResource {
     }
 
     /// The new state. `None` if the server stays as it was: nothing is touched, so one that fails its checks is as if it had not been tried.
-    async fn change(
+    async fn observe_and_build_state(
         &self,
         request: &ApplyRequest,
         diagnostics: &mut Diagnostics,
-    ) -> Result<Option<(Value, Machine)>, Diagnostic> {
+    ) -> Result<Option<(Value, MachineRecord)>, Diagnostic> {
         let ApplyRequest { prior, planned, .. } = request;
         let mut server = from_value::<ServerModel>(&planned.unknown_as_null())
             .map_err(|error| Diagnostic::error("The plan of the server can't be read", error.to_string()))?;
@@ -200,25 +204,29 @@ impl ServerResource {
             server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
         }
         let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
-        let patience = timeouts::get_or_default(planned, FACTS.timeouts().create(), CREATE);
+        let patience = timeouts::get_or_default(planned, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
         // A machine that was there is not being created.
-        let patience = if may_be_new { patience } else { patience.min(KNOWN) };
+        let patience = if may_be_new {
+            patience
+        } else {
+            patience.min(KNOWN_MACHINE_TIMEOUT)
+        };
         // The key that an earlier apply pinned is planned again, unless it may be another machine.
-        let pinned = self.same_or_other(server.clone(), prior.known(FACTS.host_key()), patience);
+        let pinned = self.pin_prior_key_if_same_machine(server.clone(), prior.known(FACTS.host_key()), patience);
         let observed = self.observe(&pinned.await?, Some(patience)).await?;
-        diagnostics.append(check(&server, &observed.facts));
+        diagnostics.append(check_host_facts(&server, &observed.facts));
         if diagnostics.has_errors() {
             return Ok(None);
         }
-        diagnostics.append(observed.unused_lines(&server));
-        let machine = Machine::from_facts(&observed.facts);
-        let before = Machine::read(&request.private).filter(|_| !prior.is_null());
+        diagnostics.append(observed.unusable_known_hosts_warning(&server));
+        let machine = MachineRecord::from_facts(&observed.facts);
+        let before = MachineRecord::decode(&request.private).filter(|_| !prior.is_null());
         let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
         if is_new {
-            diagnostics.extend(observed.weaker_sandbox(&server));
+            diagnostics.extend(observed.weaker_sandbox_warning(&server));
         }
         if is_new && before.is_some() && !may_be_new {
-            diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
+            diagnostics.push(Warning::MachineReplaced { server: &server.name }.into());
         }
         let revision = observed.facts.machine_identity.clone();
         let mut state = observed.into_state(planned.clone(), &server);
@@ -241,28 +249,32 @@ impl ServerResource {
 }
 
 /// Sets a server apart from the others of a configuration.
-fn label(state: &Value) -> String {
+fn server_key(state: &Value) -> String {
     let parts = [SERVER.name(), SERVER.network(), SERVER.private_address()];
     parts.map(|part| state.known(part).unwrap_or_default()).join(" ")
 }
 
-struct Observed {
+struct ObservedMachine {
     host: Host,
     facts: HostFacts,
 }
 
-impl Observed {
+impl ObservedMachine {
     /// A machine that is believed although a known_hosts file meant to say more about it.
-    fn unused_lines(&self, server: &ServerModel) -> Diagnostics {
-        let lines: Vec<&str> = self.host.unusable_known_hosts_lines().collect();
-        if lines.is_empty() {
+    fn unusable_known_hosts_warning(&self, server: &ServerModel) -> Diagnostics {
+        let unusable_known_hosts_lines: Vec<&str> = self.host.unusable_known_hosts_lines().collect();
+        if unusable_known_hosts_lines.is_empty() {
             return Diagnostics::new();
         }
         let name = &server.name;
-        Diagnostic::from(Warning::HostKeyNotChecked { name, lines }).into()
+        Diagnostic::from(Warning::HostKeyNotChecked {
+            server: name,
+            unusable_known_hosts_lines,
+        })
+        .into()
     }
 
-    fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
+    fn weaker_sandbox_warning(&self, server: &ServerModel) -> Option<Diagnostic> {
         let omits = self
             .facts
             .unsupported_sandbox_settings
@@ -270,7 +282,7 @@ impl Observed {
             .filter(|omits| !omits.is_empty())?;
         let cause = self.facts.init_system.explain_missing_sandbox(omits);
         let name = &server.name;
-        Some(Warning::WeakerSandbox { name, cause }.into())
+        Some(Warning::WeakerSandbox { server: name, cause }.into())
     }
 
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
@@ -292,7 +304,7 @@ impl Observed {
         let own: Option<IpAddr> = server.private_address.parse().ok();
         let is_its = |address: &IpAddr| Some(*address) == own || !facts.transient_addresses.contains(address);
         let all = facts.addresses.iter().copied();
-        let mut addresses: Vec<IpAddr> = all.filter(is_global).filter(is_its).collect();
+        let mut addresses: Vec<IpAddr> = all.filter(is_usable_by_others).filter(is_its).collect();
         // In a fixed order: interfaces that come up in another one are no change.
         addresses.sort_unstable();
         addresses.dedup();
@@ -303,14 +315,14 @@ impl Observed {
 }
 
 /// Whether an address means the same machine to others: not loopback, not link-local.
-fn is_global(address: &IpAddr) -> bool {
+fn is_usable_by_others(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
     }
 }
 
-fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
+fn connection_error(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
     let (path, code) = match error {
         ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(RefusalCode::HostKeyChanged)),
@@ -336,12 +348,12 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
         }
         _ => format!("Server {name} can't be reached"),
     };
-    Diagnostic::error(summary, error_chain(error))
+    Diagnostic::error(summary, format_error_chain(error))
         .at(path)
         .with_default_code(code.map(Into::into))
 }
 
-fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(next) = cause {
@@ -376,11 +388,11 @@ impl Resource for ServerResource {
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
-        import::identity()
+        import::identity_attributes()
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        self.take_over(&request).await
+        self.import_server(&request).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
@@ -395,8 +407,8 @@ impl Resource for ServerResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut diagnostics = Diagnostics::new();
-        let planned = self.refine(&request, &mut diagnostics).await;
-        diagnostics.extend(refuse_lockout(&self.connections, &request.prior, &planned));
+        let planned = self.plan_attributes(&request, &mut diagnostics).await;
+        diagnostics.extend(lockout_error(&self.connections, &request.prior, &planned));
         PlanResponse {
             diagnostics,
             planned,
@@ -406,7 +418,7 @@ impl Resource for ServerResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        self.note_refreshed(&request.state);
+        self.record_refreshed(&request.state);
         let (mut diagnostics, mut private) = (Diagnostics::new(), request.private);
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.observe_for_refresh(&server).await {
@@ -417,10 +429,10 @@ impl Resource for ServerResource {
                             .record_access_denial(&server, AccessDenial::TcpForwarding);
                         if self.connections.allows_unreachable() {
                             let error = Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: &server.name });
-                            diagnostics.push(Warning::NoTunnels(error).into());
+                            diagnostics.push(Warning::SshForwardingDisabled(error).into());
                         }
                     }
-                    private = Machine::from_facts(&observed.facts).write();
+                    private = MachineRecord::from_facts(&observed.facts).encode();
                     observed.into_state(request.state, &server)
                 }
                 Err(found) => {

@@ -1,8 +1,8 @@
 //! Plans a server: which of its facts stay, and which are learnt again.
 
-use super::machine::Machine;
+use super::machine::MachineRecord;
 use super::warnings::Warning;
-use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
+use super::{DEFAULT_CREATE_TIMEOUT, FACTS, KNOWN_MACHINE_TIMEOUT, READ_TIMEOUT, ServerResource};
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
@@ -18,13 +18,13 @@ use crate::plugin::value::{Value, from_value};
 const PORT_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 impl ServerResource {
-    pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
+    pub(super) async fn plan_attributes(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
         let (prior, mut planned) = (&request.prior, request.planned.clone());
         if prior.is_null() {
-            diagnostics.extend(self.try_port(&request.config).await);
+            diagnostics.extend(self.closed_ssh_port_warning(&request.config).await);
             return planned;
         }
-        let refreshed = self.take_refreshed(prior);
+        let refreshed = self.take_refreshed_flag(prior);
         let unchanged = planned == *prior;
         for kept in [FACTS.machine_revision().untyped(), FACTS.sandbox_omits().untyped()] {
             planned.set(kept, prior.get(kept).clone());
@@ -40,7 +40,7 @@ impl ServerResource {
         let may_be_new = elsewhere
             || !request.config.is_wholly_known()
             || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
-            || (unchanged && !refreshed && self.is_another(prior, &request.private, diagnostics).await);
+            || (unchanged && !refreshed && self.is_new_machine(prior, &request.private, diagnostics).await);
         if may_be_new {
             for fact in [
                 FACTS.machine_revision().untyped(),
@@ -57,9 +57,9 @@ impl ServerResource {
     }
 
     /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
-    async fn try_port(&self, config: &Value) -> Option<Diagnostic> {
-        let name = config.known(SERVER.name())?;
-        let subject = NoteSubject::NewServer(name.to_owned());
+    async fn closed_ssh_port_warning(&self, config: &Value) -> Option<Diagnostic> {
+        let server = config.known(SERVER.name())?;
+        let subject = NoteSubject::NewServer(server.to_owned());
         let is_again = run_notes::is_noted_by_other_process(&subject);
         run_notes::note(&subject, PlanEvent::Comes);
         let way = [
@@ -78,28 +78,35 @@ impl ServerResource {
             .connections
             .find_closed_ssh_port(&from_value(&known).ok()?, PORT_PROBE_TIMEOUT)
             .await?;
-        let wait = timeouts::get_or_default(config, FACTS.timeouts().create(), CREATE);
-        Some(Warning::ServerPortClosed { name, address, wait }.into())
+        let create_timeout = timeouts::get_or_default(config, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
+        Some(
+            Warning::SshPortClosed {
+                server,
+                address,
+                create_timeout,
+            }
+            .into(),
+        )
     }
 
     /// Looks at the machine. One that does not answer may be a new one that still boots, so it is waited for.
-    async fn is_another(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
-        let (Some(before), Ok(server)) = (Machine::read(private), from_value::<ServerModel>(prior)) else {
+    async fn is_new_machine(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
+        let (Some(before), Ok(server)) = (MachineRecord::decode(private), from_value::<ServerModel>(prior)) else {
             return false;
         };
         let wait = |default| Some(timeouts::get_or_default(prior, FACTS.timeouts().create(), default));
         // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
         let patience = match terraform_command::has_refresh_false_option() {
             Some(true) => None,
-            None if run_notes::no_process_has_refreshed() => wait(KNOWN),
-            _ => wait(CREATE),
+            None if run_notes::no_process_has_refreshed() => wait(KNOWN_MACHINE_TIMEOUT),
+            _ => wait(DEFAULT_CREATE_TIMEOUT),
         };
         let connected = self
             .connections
-            .connect(&server, patience.unwrap_or(READ), patience.is_some());
+            .connect(&server, patience.unwrap_or(READ_TIMEOUT), patience.is_some());
         let error = match connected.await {
             Ok(host) => match host.facts().await {
-                Ok(facts) => return Machine::from_facts(&facts) != before,
+                Ok(facts) => return MachineRecord::from_facts(&facts) != before,
                 Err(error) => error.to_string(),
             },
             // The update says what to run.
@@ -108,7 +115,7 @@ impl ServerResource {
             Err(_) => return false,
         };
         let name = &server.name;
-        diagnostics.push(Warning::MachineNotChecked { name, error }.into());
+        diagnostics.push(Warning::MachineIdentityNotChecked { server: name, error }.into());
         false
     }
 }

@@ -10,23 +10,23 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case", prefix = "server-")]
 pub(crate) enum ServerRefusal<'a> {
     #[strum(serialize = "address-missing")]
-    AddressMissing {
-        name: &'a str,
+    PrivateAddressMissing {
+        server: &'a str,
         address: &'a str,
         actual_addresses: &'a [IpAddr],
     },
     #[strum(serialize = "init-unsupported")]
-    InitUnsupported {
+    InitSystemUnsupported {
         summary: String,
         detail: String,
     },
     CloudInitUnfinished {
-        name: &'a str,
-        within: Duration,
+        server: &'a str,
+        timeout: Duration,
     },
     #[strum(serialize = "lockout")]
-    Lockout {
-        port: u16,
+    TerraformLockedOut {
+        link_port: u16,
     },
 }
 
@@ -34,8 +34,8 @@ impl From<ServerRefusal<'_>> for Diagnostic {
     fn from(refusal: ServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            ServerRefusal::AddressMissing {
-                name,
+            ServerRefusal::PrivateAddressMissing {
+                server,
                 address,
                 actual_addresses,
             } => {
@@ -45,21 +45,21 @@ impl From<ServerRefusal<'_>> for Diagnostic {
                      connection leads to a different machine. Correct `private_address` or `ssh.host` of this etcd_server, and apply again.",
                     actual_addresses.join(", ")
                 );
-                let summary = format!("Server {name} does not have the address {address}");
+                let summary = format!("Server {server} does not have the address {address}");
                 Diagnostic::error(summary, detail).at(SERVER.private_address())
             }
-            ServerRefusal::InitUnsupported { summary, detail } => Diagnostic::error(summary, detail),
-            ServerRefusal::CloudInitUnfinished { name, within } => {
+            ServerRefusal::InitSystemUnsupported { summary, detail } => Diagnostic::error(summary, detail),
+            ServerRefusal::CloudInitUnfinished { server, timeout } => {
                 let detail = format!(
                     "cloud-init was still running after {}. Run `cloud-init status --long` on the server to see why, or raise timeouts.create to \
                      wait longer.",
-                    humantime::format_duration(within)
+                    humantime::format_duration(timeout)
                 );
-                Diagnostic::error(format!("cloud-init has not finished on server {name}"), detail)
+                Diagnostic::error(format!("cloud-init has not finished on server {server}"), detail)
             }
-            ServerRefusal::Lockout { port } => {
+            ServerRefusal::TerraformLockedOut { link_port } => {
                 let detail = format!(
-                    "Terraform reaches the server through the server's SSH link, at port {port}, and this change closes that port. This step \
+                    "Terraform reaches the server through the server's SSH link, at port {link_port}, and this change closes that port. This step \
                      changed nothing. Set `ssh_link`, `outbound_only` and `peer_port` back to their previous values. To change them, first configure a \
                      different route to the server in `ssh`."
                 );

@@ -8,29 +8,29 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum Warning<'a> {
     ServerNotObserved(Diagnostic),
     #[strum(serialize = "no-tunnels")]
-    NoTunnels(Diagnostic),
+    SshForwardingDisabled(Diagnostic),
     HostKeyNotChecked {
-        name: &'a str,
-        lines: Vec<&'a str>,
+        server: &'a str,
+        unusable_known_hosts_lines: Vec<&'a str>,
     },
     WeakerSandbox {
-        name: &'a str,
+        server: &'a str,
         cause: String,
     },
     #[strum(serialize = "machine-not-checked")]
-    MachineNotChecked {
-        name: &'a str,
+    MachineIdentityNotChecked {
+        server: &'a str,
         error: String,
     },
     MachineReplaced {
-        name: &'a str,
+        server: &'a str,
     },
     SshLinkIgnored,
     #[strum(serialize = "server-port-closed")]
-    ServerPortClosed {
-        name: &'a str,
+    SshPortClosed {
+        server: &'a str,
         address: String,
-        wait: std::time::Duration,
+        create_timeout: std::time::Duration,
     },
 }
 
@@ -38,48 +38,59 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::ServerNotObserved(error) | Warning::NoTunnels(error) => error.into_warning(code),
-            Warning::HostKeyNotChecked { name, lines } => {
-                let summary = format!("The host key of server {name} was not checked");
+            Warning::ServerNotObserved(error) | Warning::SshForwardingDisabled(error) => error.into_warning(code),
+            Warning::HostKeyNotChecked {
+                server,
+                unusable_known_hosts_lines,
+            } => {
+                let summary = format!("The host key of server {server} was not checked");
                 let detail = format!(
                     "host_key_checking is accept_new, so the key that the server presented was pinned. These known_hosts lines refer to the server or \
                      its bastion, but were not used:\n{}\n\nCompare the pinned key with the server's own key (`ssh-keygen -lf` on the server prints a \
                      key's fingerprint). If the keys are the same, no action is needed.",
-                    lines.join("\n")
+                    unusable_known_hosts_lines.join("\n")
                 );
                 Diagnostic::warning(code, summary, detail).at(SERVER.ssh().host_key())
             }
-            Warning::MachineNotChecked { name, error } => {
+            Warning::MachineIdentityNotChecked { server, error } => {
                 let detail = format!(
                     "The server did not respond, so the provider can't tell whether it is a new machine, which would have no member. This step \
                      changed nothing on the server. Run `terraform apply` again when the server responds, and replace no further machine until then. {error}"
                 );
-                Diagnostic::warning(code, format!("Server {name} may be a new machine"), detail).at(SERVER.ssh())
+                Diagnostic::warning(code, format!("Server {server} may be a new machine"), detail).at(SERVER.ssh())
             }
-            Warning::MachineReplaced { name } => {
+            Warning::MachineReplaced { server } => {
                 let detail = "The plan did not expect a new machine, so this apply may not bring the server's member back. Run `terraform apply` \
                     again, and replace no further machine until then. If you set `instance_id`, one apply is enough.";
-                Diagnostic::warning(code, format!("Server {name} is a new machine"), detail)
+                Diagnostic::warning(code, format!("Server {server} is a new machine"), detail)
             }
-            Warning::ServerPortClosed { name, address, wait } => {
+            Warning::SshPortClosed {
+                server,
+                address,
+                create_timeout,
+            } => {
                 let detail = format!(
                     "No connection to {address} can be opened. The apply waits for {}, in case the machine is still starting, and then fails. If the \
                      machine is up, check its address and SSH port, and open that port in its firewall or security group.",
-                    humantime::format_duration(wait)
+                    humantime::format_duration(create_timeout)
                 );
-                Diagnostic::warning(code, format!("Server {name} does not answer on its SSH port"), detail)
+                Diagnostic::warning(code, format!("Server {server} does not answer on its SSH port"), detail)
             }
             Warning::SshLinkIgnored => {
                 let detail = "Only an `outbound_only` server has SSH links, and this server is not `outbound_only`. Set `outbound_only = true`, or \
                     remove `ssh_link`.";
                 Diagnostic::warning(code, "ssh_link has no effect", detail).at(SERVER.ssh_link())
             }
-            Warning::WeakerSandbox { name, cause } => {
+            Warning::WeakerSandbox { server, cause } => {
                 let detail = format!(
                     "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this. No action \
                      is needed."
                 );
-                Diagnostic::warning(code, format!("Services on server {name} get a weaker sandbox"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Services on server {server} get a weaker sandbox"),
+                    detail,
+                )
             }
         }
     }

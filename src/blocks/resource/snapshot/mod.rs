@@ -8,10 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use time::format_description::well_known::Rfc3339;
 
-use crate::blocks::snapshot::diagnostics::{explain, warnings};
+use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
 use crate::blocks::snapshot::model;
-use crate::blocks::snapshot::model::{SnapshotModel, TAKEN};
-use crate::blocks::snapshot::take::{Taken, Taking};
+use crate::blocks::snapshot::model::{PER_SNAPSHOT_ATTRIBUTES, SnapshotModel};
+use crate::blocks::snapshot::take::{SnapshotJob, TakenSnapshot};
 use crate::config::model::cluster;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::snapshot::SNAPSHOT;
@@ -26,7 +26,7 @@ use crate::plugin::value::{Value, from_value};
 use warnings::Warning;
 
 /// How long a snapshot may take.
-const TAKE: Duration = Duration::from_secs(3600);
+const DEFAULT_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub struct SnapshotResource {
     connections: Arc<Connections>,
@@ -39,11 +39,11 @@ impl SnapshotResource {
     }
 
     /// The private state of a snapshot that was just written.
-    fn written(&self, taken: &Taken) -> Vec<u8> {
+    fn record_written_snapshot(&self, taken: &TakenSnapshot) -> Vec<u8> {
         if let Some(newest) = self.connections.newest_objects() {
-            newest.record_owner(&taken.file, taken.written.clone());
+            newest.record_owner(&taken.file, taken.write_id.clone());
         }
-        PrivateState::for_object(taken.written.clone()).encode()
+        PrivateState::for_object(taken.write_id.clone()).encode()
     }
 
     /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
@@ -62,14 +62,14 @@ impl SnapshotResource {
             None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_another {
-            return Ok(Diagnostic::from(Warning::FileStays { file }).into());
+            return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
         }
-        self.protect(&request.prior, false).await?;
+        self.set_protected(&request.prior, false).await?;
         store.delete(file).await.map(|()| Diagnostics::new())
     }
 
     /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
-    async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
+    async fn set_protected(&self, state: &Value, protected: bool) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => {
                 self.connections
@@ -82,7 +82,7 @@ impl SnapshotResource {
         }
     }
 
-    async fn take(&self, context: &Context, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn take_snapshot(&self, context: &Context, request: ApplyRequest, within: Duration) -> ApplyResponse {
         let keep = |diagnostics| ApplyResponse {
             state: request.prior.clone(),
             private: request.private.clone(),
@@ -92,35 +92,35 @@ impl SnapshotResource {
         let topology = cluster::topology_of_cluster_argument(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
         let model = from_value::<SnapshotModel>(&request.planned.unknown_as_null());
         let (topology, model, place) = match (topology, model) {
-            (Some(topology), Ok(model)) => match model.place() {
+            (Some(topology), Ok(model)) => match model.destination() {
                 Some(place) => (topology, model, place),
-                None => return keep(unreadable("neither path nor directory is set").into()),
+                None => return keep(unreadable_config_error("neither path nor directory is set").into()),
             },
-            (_, Err(error)) => return keep(unreadable(&error.to_string()).into()),
+            (_, Err(error)) => return keep(unreadable_config_error(&error.to_string()).into()),
             (None, _) => {
                 if !diagnostics.has_errors() {
-                    diagnostics.push(unreadable("its cluster is not known"));
+                    diagnostics.push(unreadable_config_error("its cluster is not known"));
                 }
                 return keep(diagnostics);
             }
         };
-        let taking = Taking {
+        let taking = SnapshotJob {
             connections: &self.connections,
             cluster: &model.cluster,
             topology: &topology,
-            member: request.config.known(SNAPSHOT.member()),
-            place: &place,
-            recipients: model.age_recipients.clone(),
-            stop: &context.stop,
-            progress: &|_| {},
+            requested_member: request.config.known(SNAPSHOT.member()),
+            destination: &place,
+            age_recipients: model.age_recipients.clone(),
+            stop_token: &context.stop,
+            on_progress: &|_| {},
         };
-        match tokio::time::timeout(within, taking.take()).await {
+        match tokio::time::timeout(within, taking.run()).await {
             Ok(Ok(taken)) => {
                 let state = state_with_snapshot(request.planned, &taken);
-                let released = self.protect(&request.prior, false).await;
-                if let Err(error) = self.protect(&state, true).await {
+                let released = self.set_protected(&request.prior, false).await;
+                if let Err(error) = self.set_protected(&state, true).await {
                     let file = &taken.file;
-                    diagnostics.push(Warning::NotProtected { file, error }.into());
+                    diagnostics.push(Warning::FileNotProtected { file, error }.into());
                 }
                 let store = self.connections.snapshot_stores().for_path(&taken.file);
                 let pruned = store
@@ -131,14 +131,14 @@ impl SnapshotResource {
                         &taken.file,
                     )
                     .await;
-                diagnostics.append(warnings(&taken, &released.and(pruned)));
+                diagnostics.append(stored_snapshot_warnings(&taken, &released.and(pruned)));
                 ApplyResponse {
                     diagnostics,
-                    private: self.written(&taken),
+                    private: self.record_written_snapshot(&taken),
                     state,
                 }
             }
-            Ok(Err(error)) => keep(explain(&error, &model.cluster.name, &place).into()),
+            Ok(Err(error)) => keep(snapshot_failed_error(&error, &model.cluster.name, &place).into()),
             Err(_) => {
                 let text = format!(
                     "The snapshot did not finish within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
@@ -158,11 +158,11 @@ fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
     read.is_ok() && sha256.as_str() == Some(format!("{:x}", hash.finalize()).as_str())
 }
 
-fn unreadable(what: &str) -> Diagnostic {
+fn unreadable_config_error(what: &str) -> Diagnostic {
     Diagnostic::error("The snapshot's configuration can't be read", what)
 }
 
-fn state_with_snapshot(mut state: Value, taken: &Taken) -> Value {
+fn state_with_snapshot(mut state: Value, taken: &TakenSnapshot) -> Value {
     let file = taken.file.clone();
     state.set(SNAPSHOT.id(), file.as_str());
     state.set(SNAPSHOT.file(), file);
@@ -172,7 +172,7 @@ fn state_with_snapshot(mut state: Value, taken: &Taken) -> Value {
         i64::try_from(taken.snapshot_info.size).unwrap_or(i64::MAX),
     );
     state.set(SNAPSHOT.sha256(), taken.snapshot_info.sha256.as_str());
-    state.set(SNAPSHOT.member(), taken.member.as_str());
+    state.set(SNAPSHOT.member(), taken.source_server.as_str());
     state.set(SNAPSHOT.cluster_id(), format!("{:x}", taken.cluster_id));
     state.set(SNAPSHOT.etcd_version(), taken.etcd_version.as_str());
     state.set(SNAPSHOT.taken_at(), taken.taken_at.format(&Rfc3339).unwrap_or_default());
@@ -206,7 +206,7 @@ impl Resource for SnapshotResource {
         let (there, diagnostics) = match self.connections.snapshot_stores().for_path(file).metadata(file).await {
             Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
-            Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
+            Err(error) => (true, Diagnostic::from(Warning::FileNotChecked { file, error }).into()),
         };
         ReadResponse {
             // One that is gone, or not whole any more, is taken again.
@@ -218,8 +218,10 @@ impl Resource for SnapshotResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut planned = request.planned;
-        if !request.prior.is_null() && model::needs_another(&request.prior, &planned, &request.config) {
-            TAKEN.iter().for_each(|name| planned.set(name, Value::Unknown));
+        if !request.prior.is_null() && model::needs_new_snapshot(&request.prior, &planned, &request.config) {
+            PER_SNAPSHOT_ATTRIBUTES
+                .iter()
+                .for_each(|name| planned.set(name, Value::Unknown));
             if request.config.get(SNAPSHOT.member()).is_null() {
                 planned.set(SNAPSHOT.member(), Value::Unknown);
             }
@@ -230,7 +232,7 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.file(), path.as_str());
             planned.set(SNAPSHOT.id(), path);
         }
-        let warning = crate::blocks::snapshot::encryption::snapshot_warning(&request.prior, &planned);
+        let warning = crate::blocks::snapshot::encryption::snapshot_encryption_warning(&request.prior, &planned);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -240,14 +242,15 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), TAKE);
-        self.take(context, request, within).await
+        let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), DEFAULT_SNAPSHOT_TIMEOUT);
+        self.take_snapshot(context, request, within).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
         if request.planned.get(SNAPSHOT.revision()).is_unknown() {
-            let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().update(), TAKE);
-            return self.take(context, request, within).await;
+            let within =
+                timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().update(), DEFAULT_SNAPSHOT_TIMEOUT);
+            return self.take_snapshot(context, request, within).await;
         }
         // Only the retention can concern the files that there are.
         let changed = [SNAPSHOT.keep().untyped(), SNAPSHOT.max_age().untyped()]
@@ -258,7 +261,7 @@ impl Resource for SnapshotResource {
         let mut diagnostics = Diagnostics::new();
         if changed
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
-            && let Some(place) = model.place()
+            && let Some(place) = model.destination()
             && let Err(error) = store
                 .prune(&place, model.cluster.snapshot_name_and_cutoff(), model.retention(), own)
                 .await
@@ -288,7 +291,7 @@ impl Resource for SnapshotResource {
             })
         } else {
             // If this fails, the snapshot only stays longer.
-            self.protect(&request.prior, false).await.ok();
+            self.set_protected(&request.prior, false).await.ok();
             Diagnostics::new()
         };
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

@@ -6,31 +6,31 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "file-not-deleted")]
-    FileStays { file: &'a str },
+    OverwrittenFileNotDeleted { file: &'a str },
     #[strum(serialize = "not-protected")]
-    NotProtected { file: &'a str, error: std::io::Error },
+    FileNotProtected { file: &'a str, error: std::io::Error },
     #[strum(serialize = "not-checked")]
-    NotChecked { file: &'a str, error: std::io::Error },
+    FileNotChecked { file: &'a str, error: std::io::Error },
 }
 
 impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::FileStays { file } => {
+            Warning::OverwrittenFileNotDeleted { file } => {
                 let detail = format!(
                     "Something else has overwritten {file} since this resource wrote it. Delete the file if you don't need it."
                 );
                 Diagnostic::warning(code, "The snapshot's file was not deleted", detail)
             }
-            Warning::NotProtected { file, error } => {
+            Warning::FileNotProtected { file, error } => {
                 let detail = format!(
                     "{file} is stored, but could not be marked as protected: {error}. `keep` or `max_age` of other blocks may delete it. If you need \
                      this snapshot, copy it to a different place."
                 );
                 Diagnostic::warning(code, "The snapshot is not protected", detail)
             }
-            Warning::NotChecked { file, error } => {
+            Warning::FileNotChecked { file, error } => {
                 let detail = format!(
                     "{file} can't be read: {error}. Keeping the last known state. Correct that error, and run `terraform plan` again."
                 );

@@ -27,7 +27,7 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
-const KIND: &str = "user";
+const ENTITY_KIND: &str = "user";
 
 pub struct UserResource {
     connections: Arc<Connections>,
@@ -44,21 +44,21 @@ impl UserResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, thing) = (name(state), AccessEntity::from_block(KIND, state));
+        let (name, thing) = (user_name(state), AccessEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::try_join!(
             api.user_roles(&name, REFRESH_TIMEOUT),
             thing.refreshed_private_state(&api, &request.private)
         )?;
         Ok(observed.map(|observed| {
             let mut now = state.clone();
-            if observed != roles(state) {
+            if observed != role_names(state) {
                 now.set(USER.roles(), observed.into_iter().map(Value::from).collect::<Vec<_>>());
             }
             (now, private)
         }))
     }
 
-    async fn make(
+    async fn reconcile_user(
         cluster: &TargetCluster<'_>,
         api: &MemberApi,
         request: &ApplyRequest,
@@ -69,13 +69,13 @@ impl UserResource {
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(());
         }
-        let observed = api.user_roles(&name(planned), REFRESH_TIMEOUT).await?;
+        let observed = api.user_roles(&user_name(planned), REFRESH_TIMEOUT).await?;
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
         let updates = !prior.is_null();
         let wanted = &DesiredUser {
-            name: name(planned),
-            roles: roles(planned),
+            name: user_name(planned),
+            roles: role_names(planned),
             has_password: password.is_some(),
             password_changed: version(prior) != version(planned),
             password_may_be_stale: if updates {
@@ -96,26 +96,34 @@ impl UserResource {
         let mut calls = access::calls_to_reconcile_user(wanted, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
         if updates && !wanted.password_may_be_stale {
             // The plan did not show a role that was granted after it.
-            calls.retain(|call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !shows_role(prior, role)));
+            calls.retain(
+                |call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !state_lists_role(prior, role)),
+            );
         }
         cluster.refuse_password_if_mixed_versions(api, &calls).await?;
         perform_calls(api, calls, password.as_ref()).await
     }
 
-    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let what = format!("The user {}", name(&request.planned));
+    async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
+        let what = format!("The user {}", user_name(&request.planned));
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
-            Self::make(cluster, api, &request, claim).await
+            Self::reconcile_user(cluster, api, &request, claim).await
         };
-        updating::create_or_update(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
+        updating::create_or_update(
+            &self.connections,
+            (ENTITY_KIND, &what, USER.name().to_path()),
+            &request,
+            work,
+        )
+        .await
     }
 
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let api = &TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        let name = &name(prior);
-        let thing = AccessEntity::from_block(KIND, prior);
+        let name = &user_name(prior);
+        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
         if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
             return Ok(());
         }
@@ -133,19 +141,19 @@ impl UserResource {
     }
 }
 
-fn name(block: &Value) -> String {
+fn user_name(block: &Value) -> String {
     block.known(USER.name()).unwrap_or_default().to_owned()
 }
 
-fn roles(block: &Value) -> BTreeSet<String> {
+fn role_names(block: &Value) -> BTreeSet<String> {
     let roles = block.known(USER.roles()).unwrap_or_default();
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// A state has a null in place of each role whose name was withheld.
-fn shows_role(state: &Value, role: &str) -> bool {
+fn state_lists_role(state: &Value, role: &str) -> bool {
     match as_safe_text(role.as_bytes()) {
-        _ if roles(state).contains(role) => true,
+        _ if role_names(state).contains(role) => true,
         Ok(_) => false,
         Err(_) => state.known(USER.roles()).unwrap_or_default().contains(&Value::Null),
     }
@@ -197,7 +205,7 @@ impl Resource for UserResource {
         let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
         // etcd gives no password to a user that was made without one, and takes none away.
         let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
-        let mut response = plan_resource(&self.connections, KIND, request);
+        let mut response = plan_resource(&self.connections, ENTITY_KIND, request);
         if other {
             response.requires_replace.push(USER.password_wo_version().to_path());
         }
@@ -205,26 +213,26 @@ impl Resource for UserResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        plan_destroy(&self.connections, KIND, prior, &private).await
+        plan_destroy(&self.connections, ENTITY_KIND, prior, &private).await
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.refresh(&request).await;
-        let what = format!("The user {}", name(&request.state));
+        let what = format!("The user {}", user_name(&request.state));
         refresh_response(&self.connections, &what, request, found).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.apply(request).await
+        self.create_or_update(request).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_user(&request.prior, &request.private).await;
-        let what = format!("The user {}", name(&request.prior));
-        delete_response(&self.connections, (KIND, &what), request, outcome).await
+        let what = format!("The user {}", user_name(&request.prior));
+        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
     }
 }

@@ -7,7 +7,7 @@ use crate::core::topology::{AddressTranslation, Topology, VirtualAddressPool};
 use crate::plugin::path::Path;
 use crate::plugin::value::from_value;
 
-fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
+fn server_with_config(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
     let place = |name: &str, network: &str, private: &str, public: &str| {
         Value::object([
             ("name", name.into()),
@@ -44,7 +44,7 @@ fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
 #[test]
 fn an_import_finds_the_options_that_were_set() {
     let written = |config: &[(&str, &str)]| {
-        let (server, topology) = server(config);
+        let (server, topology) = server_with_config(config);
         render_config(&server, &topology, None).unwrap()
     };
     let config = [
@@ -63,7 +63,7 @@ fn an_import_finds_the_options_that_were_set() {
 
 #[test]
 fn the_k3s_config_file_matches_its_snapshot() {
-    let (server, topology) = server(&[
+    let (server, topology) = server_with_config(&[
         ("disable", r#"["traefik","servicelb"]"#),
         ("tls-san", "k3s.example.org"),
         ("flannel-backend", "vxlan"),
@@ -74,7 +74,7 @@ fn the_k3s_config_file_matches_its_snapshot() {
 }
 
 #[test]
-fn owned_options_are_refused_by_name() {
+fn options_that_the_provider_sets_are_refused() {
     let config = |option: &str| {
         Value::object([
             ("install", Value::object([("host_path", "/k3s".into())])),
@@ -101,7 +101,7 @@ fn owned_options_are_refused_by_name() {
 }
 
 #[test]
-fn without_install_the_version_names_a_release() {
+fn without_install_the_version_must_name_a_release() {
     let refuses = |version: Value| validate(&Value::object([("version", version)])).has_errors();
     assert!(refuses(Value::Null) && refuses("v1.36".into()));
     assert!(!refuses("v1.36.3+k3s1".into()) && !refuses(Value::Unknown));
@@ -110,15 +110,15 @@ fn without_install_the_version_names_a_release() {
 #[test]
 fn dual_stack_ranges_are_refused_unless_k3s_has_them() {
     let with = |ranges: &str| {
-        let (server, topology) = server(&[("cluster-cidr", ranges)]);
-        super::super::Decoded {
-            etcd: server.cluster.as_etcd_cluster(),
+        let (server, topology) = server_with_config(&[("cluster-cidr", ranges)]);
+        super::super::DecodedK3sServer {
+            etcd_cluster: server.cluster.as_etcd_cluster(),
             server,
             topology,
-            translation: None,
-            configuration: String::new(),
-            url: String::new(),
-            private_url: String::new(),
+            address_translation: None,
+            config_file_text: String::new(),
+            api_url: String::new(),
+            private_api_url: String::new(),
         }
     };
     let (one, two) = (with("10.42.0.0/16"), with("10.42.0.0/16,fd00:42::/56"));

@@ -10,7 +10,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     /// `lines` are those of `config`, each after a line break.
-    AdoptionOptionsLeftOut { server: &'a str, lines: String },
+    AdoptionOptionsLeftOut { server: &'a str, config_lines: String },
     AdoptionOpensPorts {
         server: &'a str,
         listeners: Vec<SocketAddr>,
@@ -20,23 +20,23 @@ pub(crate) enum Warning<'a> {
     DataInOtherInstallationDir {
         server: &'a str,
         cluster: &'a str,
-        folder: &'a str,
-        is_package: bool,
-        is_there: bool,
+        directory: &'a str,
+        belongs_to_package: bool,
+        data_is_there: bool,
     },
     #[strum(serialize = "binary-of-package")]
     BinaryBelongsToPackage { server: &'a str },
     AdoptionClosesListeners {
         server: &'a str,
-        closed: Vec<SocketAddr>,
-        remaining: Vec<SocketAddr>,
+        closed_listeners: Vec<SocketAddr>,
+        remaining_listeners: Vec<SocketAddr>,
     },
     #[strum(serialize = "adoption-first-steps")]
-    AdoptionFirstSteps {
+    AdoptionNeedsPreparation {
         /// The old and the new data directory, if they differ.
-        moves: Option<(&'a str, &'a str)>,
+        data_dir_move: Option<(&'a str, &'a str)>,
         server: &'a str,
-        settings: &'a [String],
+        dropped_unit_settings: &'a [String],
     },
 }
 
@@ -44,9 +44,9 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::AdoptionOptionsLeftOut { server, lines } => {
+            Warning::AdoptionOptionsLeftOut { server, config_lines } => {
                 let detail = format!(
-                    "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{lines}"
+                    "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{config_lines}"
                 );
                 Diagnostic::warning(
                     code,
@@ -59,7 +59,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "After the adoption, the member on server {server} also listens on {}, without TLS. Anyone who can reach such a port can read \
                      and change all data. Before you apply, have a firewall close the ports to all but the cluster's servers and clients.",
-                    listed(&listeners)
+                    format_addresses(&listeners)
                 );
                 Diagnostic::warning(
                     code,
@@ -71,11 +71,11 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::DataInOtherInstallationDir {
                 server,
                 cluster,
-                folder,
-                is_package,
-                is_there,
+                directory,
+                belongs_to_package,
+                data_is_there,
             } => {
-                let (danger, other_way) = match is_package {
+                let (danger, other_way) = match belongs_to_package {
                     true => (
                         "An upgrade of the system's etcd package can lock the member out of it, and a purge deletes it. Until the data has \
                               moved, hold the package back, and don't purge it",
@@ -87,7 +87,7 @@ impl From<Warning<'_>> for Diagnostic {
                      reload systemd.",
                     ),
                 };
-                let way = match is_there {
+                let way = match data_is_there {
                     true => format!(
                         "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
                          and `terraform apply`. A single-member cluster needs a second server first.",
@@ -97,7 +97,7 @@ impl From<Warning<'_>> for Diagnostic {
                               the adoption say how to move it.".to_owned(),
                 };
                 let detail =
-                    format!("On server {server}, the member's data is within {folder}. {danger}. {way}{other_way}");
+                    format!("On server {server}, the member's data is within {directory}. {danger}. {way}{other_way}");
                 Diagnostic::warning(
                     code,
                     format!("The data on {server} is in a directory of another installation"),
@@ -120,14 +120,14 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AdoptionClosesListeners {
                 server,
-                closed,
-                remaining,
+                closed_listeners,
+                remaining_listeners,
             } => {
                 let detail = format!(
                     "The etcd on server {server} listens for clients on {}. After the adoption the member listens only on {}. Before you apply, \
                      change the clients that use any other address or port.",
-                    listed(&closed),
-                    listed(&remaining)
+                    format_addresses(&closed_listeners),
+                    format_addresses(&remaining_listeners)
                 );
                 Diagnostic::warning(
                     code,
@@ -136,25 +136,25 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.server())
             }
-            Warning::AdoptionFirstSteps {
+            Warning::AdoptionNeedsPreparation {
                 server,
-                moves,
-                settings,
+                data_dir_move,
+                dropped_unit_settings,
             } => {
                 let mut steps = vec![
                     "Take a snapshot with `etcdctl snapshot save`, and copy it off the server.".to_owned(),
                     "Stop Puppet, Chef, Salt or any other tool from managing etcd there. If it resets the owner or mode of a directory, the member exits.".to_owned(),
                 ];
-                steps.extend(moves.map(|(from, to)| {
+                steps.extend(data_dir_move.map(|(from, to)| {
                     format!(
                         "Change backups and other jobs that read {from} to {to}. The old directory will have no data."
                     )
                 }));
-                if !settings.is_empty() {
+                if !dropped_unit_settings.is_empty() {
                     steps.push(format!(
                         "These settings of the old service are not carried over: {}. Put those that you need into a drop-in of the new service. Stop \
                          commands run once more, so move firewall rules into a unit of their own.",
-                        settings.join(", ")
+                        dropped_unit_settings.join(", ")
                     ));
                 }
                 let detail = format!(
@@ -172,7 +172,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-fn listed(listeners: &[SocketAddr]) -> String {
+fn format_addresses(listeners: &[SocketAddr]) -> String {
     let listeners: Vec<String> = listeners.iter().map(ToString::to_string).collect();
     listeners.join(" and ")
 }

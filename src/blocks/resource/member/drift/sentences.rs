@@ -6,15 +6,15 @@ use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::config::schema::member::MEMBER;
 
 /// Puts a code before each sentence.
-pub(crate) fn upgrade(mut state: Json) -> Json {
+pub(crate) fn upgrade_v0_state(mut state: Json) -> Json {
     let drift = state.get_mut(MEMBER.drift().as_str()).and_then(Json::as_object_mut);
     for (part, value) in drift.into_iter().flatten() {
-        *value = coded(part, value.as_str().unwrap_or_default()).into();
+        *value = prefix_with_code(part, value.as_str().unwrap_or_default()).into();
     }
     state
 }
 
-fn coded(part: &str, text: &str) -> String {
+fn prefix_with_code(part: &str, text: &str) -> String {
     // "differs" was a sentence for certificates too. They never have it as a code.
     if DriftKind::from_drift_value(text).is_some_and(|kind| kind != DriftKind::Differs || !is_certificate(part)) {
         return text.to_owned();
@@ -73,14 +73,14 @@ mod tests {
         let mut seen = Vec::new();
         for (code, drift) in states.as_object().expect("kinds") {
             let kind = DriftKind::from_drift_value(code).expect("a code");
-            let state = upgrade(json!({ "drift": drift }));
+            let state = upgrade_v0_state(json!({ "drift": drift }));
             for (part, sentence) in drift.as_object().expect("a map") {
                 let value = state["drift"][part].as_str().expect("a value");
                 assert_eq!(DriftKind::from_drift_value(value), Some(kind), "{part}: {value}");
                 assert!(value.ends_with(sentence.as_str().expect("a sentence")), "{value}");
                 seen.push(kind);
             }
-            assert_eq!(upgrade(state.clone()), state, "version 0 has codes too");
+            assert_eq!(upgrade_v0_state(state.clone()), state, "version 0 has codes too");
         }
         // These kinds have had a code from the start.
         let later = [DriftKind::DataDiskNotMounted, DriftKind::TokenMissing];
@@ -91,16 +91,16 @@ mod tests {
 
     #[test]
     fn an_unknown_sentence_stays_drift() {
-        let value = coded("/etc/systemd/system/etcd-main.service", "is odd");
+        let value = prefix_with_code("/etc/systemd/system/etcd-main.service", "is odd");
         assert_eq!(value, "unknown: is odd");
         assert_eq!(DriftKind::from_drift_value(&value), None);
-        assert_eq!(coded("etcd.service", "is odd"), "not-adopted: is odd");
+        assert_eq!(prefix_with_code("etcd.service", "is odd"), "not-adopted: is odd");
     }
 
     #[test]
-    fn a_state_without_drift_stays() {
+    fn a_state_without_drift_is_unchanged() {
         for state in [Json::Null, json!({}), json!({ "drift": null }), json!({ "drift": {} })] {
-            assert_eq!(upgrade(state.clone()), state);
+            assert_eq!(upgrade_v0_state(state.clone()), state);
         }
     }
 }

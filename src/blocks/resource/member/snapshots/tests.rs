@@ -61,7 +61,7 @@ fn an_invalid_value_is_reported_on_its_attribute() {
 }
 
 #[test]
-fn where_they_go_is_in_the_plan() {
+fn the_plan_shows_the_snapshot_directory() {
     let block = |directory: Value| {
         let snapshots = Value::object([("schedule", "hourly".into()), ("directory", directory)]);
         Value::object([
@@ -71,7 +71,7 @@ fn where_they_go_is_in_the_plan() {
     };
     let planned = |config: Value, before: Value| {
         let mut planned = block(before);
-        refine(&block(config), &mut planned);
+        plan_default_directory(&block(config), &mut planned);
         planned.at_path(&["snapshots", "directory"]).clone()
     };
     let default = Value::from("/var/lib/etcd-snapshots/main");

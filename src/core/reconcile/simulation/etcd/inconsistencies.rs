@@ -53,7 +53,7 @@ impl Simulation {
         find_divergence(subject, &readings.collect::<Vec<_>>())
     }
 
-    /// `blocks/resource/cluster/older.rs`.
+    /// `blocks/resource/cluster/outdated_state.rs`.
     pub(crate) fn is_newer_than_state(&self, token: u32, authority: u32, servers: &ServerSet) -> bool {
         let known = KnownTokensAndCas {
             tokens: [token.to_string()].into(),

@@ -9,8 +9,8 @@ use crate::etcd::certificates::PrivateKeyPem;
 use crate::plugin::value::Value;
 
 impl MemberResource {
-    pub(super) fn keys(&self, config: &Value, member: &MemberModel) -> CaKeys {
-        let [peer, client] = self.sources(config, &member.cluster.name).map(|sources| {
+    pub(super) fn ca_keys(&self, config: &Value, member: &MemberModel) -> CaKeys {
+        let [peer, client] = self.ca_key_candidates(config, &member.cluster.name).map(|sources| {
             sources
                 .iter()
                 .find_map(Value::as_str)
@@ -20,8 +20,8 @@ impl MemberResource {
     }
 
     /// Whether it has both keys. `None` if that depends on a value that is not known yet.
-    pub(super) fn has_keys(&self, config: &Value, cluster: &str) -> Option<bool> {
-        let both = self.sources(config, cluster);
+    pub(super) fn has_both_ca_keys(&self, config: &Value, cluster: &str) -> Option<bool> {
+        let both = self.ca_key_candidates(config, cluster);
         if both.iter().any(|sources| sources.iter().all(Value::is_null)) {
             return Some(false);
         }
@@ -30,7 +30,7 @@ impl MemberResource {
     }
 
     /// For peers and for clients, each in the order in which they count.
-    fn sources(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
+    fn ca_key_candidates(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
         let [peer, client] = match self.connections.ca_keys_if_known(cluster) {
             Some(given) => [given.peer_private_key, given.client_private_key].map(Value::from),
             None => [Value::Unknown, Value::Unknown],

@@ -28,7 +28,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
 }
 
 /// Refuses to revoke what a server of the cluster uses still: the other members would be cut off from it.
-pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) -> Diagnostics {
+pub(super) async fn check_revoked_not_in_use(connections: &Connections, cluster: &ClusterModel) -> Diagnostics {
     let revoked = cluster.revoked_serials();
     if revoked.is_empty() {
         return Diagnostics::new();
@@ -39,7 +39,7 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
         let Ok(certificates) = certificates else { continue };
         for (file, serial) in certificates.serial_numbers() {
             if revoked.contains(&serial) {
-                let refusal = ClusterRefusal::CertificateInUse {
+                let refusal = ClusterRefusal::RevokedCertificateInUse {
                     cluster: &cluster.name,
                     server,
                     file,

@@ -1,6 +1,6 @@
 //! The object of Terraform's that a k3s server belongs to.
 
-use super::{Decoded, K3sServerResource};
+use super::{DecodedK3sServer, K3sServerResource};
 use crate::backend::k3s::cluster_config_dir;
 use crate::backend::k3s::server::server_resource_key;
 use crate::blocks::ownership::objects::MemberResourceType;
@@ -10,14 +10,14 @@ use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 
 /// Its servers, for what concerns all kinds of members.
-pub(super) const MEMBERS: MemberResourceType = MemberResourceType {
+pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_k3s_server",
     cluster_id_field: K3S_CLUSTER.id(),
     resource_key: server_resource_key,
 };
 
-impl Decoded {
-    fn on_server<'a>(&'a self, config_dir: &'a str) -> Option<ClaimOnServer<'a>> {
+impl DecodedK3sServer {
+    fn claim_on_server<'a>(&'a self, config_dir: &'a str) -> Option<ClaimOnServer<'a>> {
         let (name, cluster) = (&self.server.server, &self.server.cluster);
         Some(ClaimOnServer {
             resource_key: server_resource_key(cluster.id(), name),
@@ -29,15 +29,18 @@ impl Decoded {
 }
 
 impl K3sServerResource {
-    pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
-        match decoded.on_server(&cluster_config_dir(&decoded.server.cluster.name)) {
+    pub(super) async fn check_ownership(&self, decoded: &DecodedK3sServer, private: &PrivateState) -> Owner {
+        match decoded.claim_on_server(&cluster_config_dir(&decoded.server.cluster.name)) {
             Some(on_server) => on_server.owner(&self.connections, private).await,
             None => Owner::ThisObject,
         }
     }
 
-    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<TerraformObjectId> {
+    pub(super) async fn recorded_owner(&self, decoded: &DecodedK3sServer) -> Option<TerraformObjectId> {
         let folder = cluster_config_dir(&decoded.server.cluster.name);
-        decoded.on_server(&folder)?.recorded_owner(&self.connections).await
+        decoded
+            .claim_on_server(&folder)?
+            .recorded_owner(&self.connections)
+            .await
     }
 }

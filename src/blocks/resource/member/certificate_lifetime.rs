@@ -14,10 +14,10 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// A server that shows other certificates at each refresh must not fill the state.
-const MOST_RECORDED: usize = 2000;
+const MAX_RECORDED_CERTIFICATES: usize = 2000;
 
 /// Whether a certificate in the state does not end when the cluster's setting wants it to.
-pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
+pub(super) fn lifetime_differs(prior: &Value, planned: &Value) -> bool {
     let wanted = planned
         .known(MEMBER.cluster().tls().certificate_lifetime())
         .and_then(parse_certificate_lifetime);
@@ -40,7 +40,7 @@ pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
 }
 
 /// Announces certificates that last as long as their authority, where the user has not changed the setting.
-pub(super) fn announcement(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn lifetime_extended_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_unset = |block: &Value| block.get(MEMBER.cluster().tls().certificate_lifetime()).is_null();
     let cluster = planned.known(MEMBER.cluster().name())?;
     // A rotation issues other certificates anyway, and its new CAs end later than the present certificates.
@@ -53,13 +53,13 @@ pub(super) fn announcement(prior: &Value, planned: &Value) -> Option<Diagnostic>
 }
 
 /// The record of `before` without what has expired, and with these certificates in PEM.
-pub(super) fn recorded(before: &Value, certificates: &BTreeMap<String, String>) -> Value {
+pub(super) fn updated_certificates_issued(before: &Value, certificates: &BTreeMap<String, String>) -> Value {
     let mut all = before.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
     let leaves = certificates
         .values()
         .filter_map(|pem| parse(pem).ok())
         .filter(|one| !one.is_ca);
-    if all.len() < MOST_RECORDED {
+    if all.len() < MAX_RECORDED_CERTIFICATES {
         all.extend(leaves.map(|one| {
             (
                 one.serial.to_string(),

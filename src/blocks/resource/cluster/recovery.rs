@@ -24,7 +24,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
-fn at() -> Path {
+fn recovery_path() -> Path {
     CLUSTER.recovery().to_path()
 }
 
@@ -55,110 +55,120 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     }
     if let Some(servers) = config.known(CLUSTER.servers()) {
         if let Some(survivor) = survivor.filter(|survivor| !servers.contains_key(*survivor)) {
-            return Some(ClusterRefusal::RecoverySurvivorMissing { survivor }.into());
+            return Some(ClusterRefusal::RecoverySurvivorNotInServers { survivor }.into());
         }
-        if let Some(name) = lost.iter().find(|name| servers.contains_key(*name)) {
-            return Some(ClusterRefusal::RecoveryLostServerStays { name }.into());
+        if let Some(server) = lost.iter().find(|server| servers.contains_key(*server)) {
+            return Some(ClusterRefusal::RecoveryLostServerInServers { server }.into());
         }
     }
     // The consent to a rollback names the token, which only a plan has.
     let survivor = survivor?;
-    let phrase = &recovery_acknowledgement(cluster, survivor, &lost);
+    let required_phrase = &recovery_acknowledgement(cluster, survivor, &lost);
     let accepted = is_recovery_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
-    (!accepted).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
+    (!accepted).then(|| {
+        ClusterRefusal::RecoveryLossNotAccepted {
+            survivor,
+            required_phrase,
+        }
+        .into()
+    })
 }
 
 /// Where the new cluster gets its data.
 #[derive(PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum RecoverySource {
     Survivor(String),
     /// This file.
     Snapshot(String),
 }
 
 /// A recovery or a rollback that is still to be done.
-pub(super) struct Planned {
+pub(super) struct PlannedRecovery {
     /// The token of the cluster that is given up.
-    pub before: String,
+    pub old_token: String,
     /// The token of the new one.
-    pub after: String,
+    pub new_token: String,
     /// The servers that are gone for good.
-    pub lost: BTreeSet<String>,
-    pub source: Source,
+    pub lost_servers: BTreeSet<String>,
+    pub source: RecoverySource,
 }
 
-impl Planned {
-    pub(super) fn rolls_back(&self) -> bool {
-        matches!(self.source, Source::Snapshot(_))
+impl PlannedRecovery {
+    pub(super) fn is_rollback(&self) -> bool {
+        matches!(self.source, RecoverySource::Snapshot(_))
     }
 
-    fn noun(&self) -> &'static str {
-        if self.rolls_back() { "rollback" } else { "recovery" }
+    fn operation_name(&self) -> &'static str {
+        if self.is_rollback() { "rollback" } else { "recovery" }
     }
 }
 
 /// Says that the cluster is recovered, and what is left to do. `is_whole`: the cluster's update went through afterwards.
-pub(super) fn is_made(cluster: &str, recovery: &Planned, is_whole: bool) -> Diagnostic {
+pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, is_whole: bool) -> Diagnostic {
     match (&recovery.source, is_whole) {
-        (Source::Survivor(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
-        (Source::Snapshot(file), true) => Warning::ClusterRolledBack { cluster, file }.into(),
-        (Source::Survivor(survivor), false) => {
+        (RecoverySource::Survivor(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
+        (RecoverySource::Snapshot(file), true) => Warning::ClusterRolledBack { cluster, file }.into(),
+        (RecoverySource::Survivor(survivor), false) => {
             let source = format!("the data on {survivor}");
-            Warning::Recovered { cluster, source }.into()
+            Warning::RecoveredButLaterStepFailed { cluster, source }.into()
         }
-        (Source::Snapshot(file), false) => {
+        (RecoverySource::Snapshot(file), false) => {
             let source = format!("the snapshot {file}");
-            Warning::Recovered { cluster, source }.into()
+            Warning::RecoveredButLaterStepFailed { cluster, source }.into()
         }
     }
 }
 
 /// The recovery to plan or apply, if any. A survivor's is done if the state has it, and a rollback if the state has another token than its consent.
-pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned> {
+pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<PlannedRecovery> {
     let (model, before) = (decode_recovery_block(planned)?, prior.known(CLUSTER.token())?);
-    let lost = model.lost.unwrap_or_default();
+    let lost_servers = model.lost.unwrap_or_default();
     let source = match (model.survivor, model.snapshot_file) {
         (Some(survivor), _) => {
             // Another wording of `accept_data_loss` confirms the same recovery.
             let is_done = |done: RecoveryModel| {
-                done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == lost
+                done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == lost_servers
             };
-            (!decode_recovery_block(prior).is_some_and(is_done)).then_some(Source::Survivor(survivor))?
+            (!decode_recovery_block(prior).is_some_and(is_done)).then_some(RecoverySource::Survivor(survivor))?
         }
         (None, file) => {
             let given_up = acknowledged_rollback_token(&model.accept_data_loss, prior.known(CLUSTER.name())?);
-            Source::Snapshot(file.filter(|_| given_up == Some(before))?)
+            RecoverySource::Snapshot(file.filter(|_| given_up == Some(before))?)
         }
     };
-    let after = match planned.known(CLUSTER.token()) {
+    let new_token = match planned.known(CLUSTER.token()) {
         // The user's own, or that of the plan.
         Some(token) if token != before => token.to_owned(),
-        _ => next_token(before, &source),
+        _ => derive_new_token(before, &source),
     };
-    Some(Planned {
-        before: before.to_owned(),
-        after,
-        lost,
+    Some(PlannedRecovery {
+        old_token: before.to_owned(),
+        new_token,
+        lost_servers,
         source,
     })
 }
 
 /// The same for the same survivor, and for any snapshot: an interrupted run is found again by it, even if another server was lost meanwhile.
-fn next_token(before: &str, source: &Source) -> String {
+fn derive_new_token(before: &str, source: &RecoverySource) -> String {
     let source = match source {
-        Source::Survivor(survivor) => survivor,
+        RecoverySource::Survivor(survivor) => survivor,
         // No server has such a name.
-        Source::Snapshot(_) => "a snapshot",
+        RecoverySource::Snapshot(_) => "a snapshot",
     };
     let digest = Sha256::digest(format!("{before}\n{source}"));
     data_encoding::HEXLOWER.encode(&digest[..16])
 }
 
 /// Refines the plan of a recovery: another token, and one founder.
-pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Option<Planned>, Diagnostics) {
+pub(super) fn plan_recovery(
+    prior: &Value,
+    planned: &mut Value,
+    config: &Value,
+) -> (Option<PlannedRecovery>, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
-        diagnostics.push(ClusterRefusal::RecoveryNoCluster.into());
+        diagnostics.push(ClusterRefusal::RecoveryOfNewCluster.into());
     }
     let Some(recovery) = pending_recovery(prior, planned) else {
         return (None, diagnostics);
@@ -169,33 +179,37 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
-        if let Source::Survivor(name) = &recovery.source {
+        if let RecoverySource::Survivor(server) = &recovery.source {
             // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
-            let all = before.union(&recovery.lost).count();
+            let all = before.union(&recovery.lost_servers).count();
             let needed = quorum(all);
             if all > needed {
                 let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-                let lost = (recovery.lost.len() >= needed).then(|| recovery.lost.iter().map(String::as_str).collect());
-                diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+                let lost_servers = (recovery.lost_servers.len() >= needed)
+                    .then(|| recovery.lost_servers.iter().map(String::as_str).collect());
+                diagnostics.push(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into());
             }
-            if !before.contains(name) {
-                diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name }.into());
+            if !before.contains(server) {
+                diagnostics.push(ClusterRefusal::RecoveryUnknownServer { server }.into());
             }
         }
-        if let Some(name) = before.difference(&after).find(|name| !recovery.lost.contains(*name)) {
-            diagnostics.push(ClusterRefusal::RecoveryLeavingServerUnnamed { name }.into());
+        if let Some(server) = before
+            .difference(&after)
+            .find(|server| !recovery.lost_servers.contains(*server))
+        {
+            diagnostics.push(ClusterRefusal::RecoveryRemovedServerNotLost { server }.into());
         }
     }
     let own = config.known(CLUSTER.token());
-    if own.is_some_and(|token| token == recovery.before) {
+    if own.is_some_and(|token| token == recovery.old_token) {
         diagnostics.push(ClusterRefusal::RecoverySameToken.into());
     } else {
-        planned.set(CLUSTER.token(), recovery.after.as_str());
+        planned.set(CLUSTER.token(), recovery.new_token.as_str());
     }
     let founders = match &recovery.source {
-        Source::Survivor(survivor) => Value::List(vec![survivor.as_str().into()]),
+        RecoverySource::Survivor(survivor) => Value::List(vec![survivor.as_str().into()]),
         // The apply chooses the first server.
-        Source::Snapshot(_) => Value::Unknown,
+        RecoverySource::Snapshot(_) => Value::Unknown,
     };
     planned.set(CLUSTER.founders(), founders);
     // The state may be from before its members came. Whether the survivor has data to go on from its server says.
@@ -204,36 +218,40 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 }
 
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
-pub(super) async fn run(recovering: &RecoveryBackend<'_>, planned: &Planned, survivor: &str) -> Diagnostics {
+pub(super) async fn recover_from_survivor(
+    recovering: &RecoveryBackend<'_>,
+    planned: &PlannedRecovery,
+    survivor: &str,
+) -> Diagnostics {
     let wanted = RecoveryRequest {
-        old_token: planned.before.clone(),
-        new_token: planned.after.clone(),
+        old_token: planned.old_token.clone(),
+        new_token: planned.new_token.clone(),
         survivor: survivor.to_owned(),
-        lost_servers: planned.lost.clone(),
+        lost_servers: planned.lost_servers.clone(),
         removed_servers: recovering.private_state.removed_servers.clone(),
     };
-    diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
+    outcome_diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
 }
 
 /// The errors of a recovery or a rollback, or the warnings of one that met no obstacle.
-pub(super) fn diagnostics(
+pub(super) fn outcome_diagnostics(
     recovering: &RecoveryBackend<'_>,
-    planned: &Planned,
+    planned: &PlannedRecovery,
     obstacle: Option<&RecoveryError>,
 ) -> Diagnostics {
     let Some(obstacle) = obstacle else {
         let warning = recovering
             .revision_was_not_bumped
             .get()
-            .map(|()| Warning::RevisionNotBumped.into());
+            .map(|()| Warning::RecoveryRevisionNotBumped.into());
         return warning.into_iter().collect();
     };
     let cluster = &recovering.prior_cluster.name;
     let errors: Diagnostics = match obstacle {
-        RecoveryError::Refused(reasons) => refusals(cluster, planned, reasons),
+        RecoveryError::Refused(reasons) => refusal_errors(cluster, planned, reasons),
         RecoveryError::FencingFailed(failed) => failed
             .iter()
-            .map(|(name, failure)| not_stopped(planned, name, &failure.message))
+            .map(|(name, failure)| member_not_stopped_error(planned, name, &failure.message))
             .collect(),
         RecoveryError::RestoreFailed(why) => {
             let text = format!(
@@ -242,41 +260,41 @@ pub(super) fn diagnostics(
             let error = Diagnostic::error(format!("The rollback of cluster {cluster} was not started"), text);
             error.at(CLUSTER.recovery().snapshot_file()).into()
         }
-        RecoveryError::SurvivorStepFailed(why) => failed(cluster, planned, why).into(),
+        RecoveryError::SurvivorStepFailed(why) => step_failed_error(cluster, planned, why).into(),
     };
     errors.with_default_code(obstacle.into())
 }
 
 /// The error for a step that failed on the first server of the new cluster.
-fn failed(cluster: &str, planned: &Planned, why: &str) -> Diagnostic {
+fn step_failed_error(cluster: &str, planned: &PlannedRecovery, why: &str) -> Diagnostic {
     let (summary, state, attribute) = match &planned.source {
-        Source::Survivor(name) => (
+        RecoverySource::Survivor(name) => (
             format!("The recovery of cluster {cluster} from server {name} did not finish"),
             "The survivor's data was not deleted",
             CLUSTER.recovery().survivor(),
         ),
-        Source::Snapshot(_) => (
+        RecoverySource::Snapshot(_) => (
             format!("The rollback of cluster {cluster} did not finish"),
             "All old members are stopped, and their data is renamed",
             CLUSTER.recovery().snapshot_file(),
         ),
     };
-    let noun = planned.noun();
+    let noun = planned.operation_name();
     let text = format!(
         "{why}. {state}. Correct the cause and run `terraform apply` again: the {noun} continues from this step."
     );
     Diagnostic::error(summary, text).at(attribute)
 }
 
-fn not_stopped(planned: &Planned, name: &str, why: &str) -> Diagnostic {
-    let (which, state) = match planned.rolls_back() {
+fn member_not_stopped_error(planned: &PlannedRecovery, name: &str, why: &str) -> Diagnostic {
+    let (which, state) = match planned.is_rollback() {
         true => (
             "all",
             "The other members may be stopped already, with their data renamed",
         ),
         false => ("all other", "The survivor's data was not changed"),
     };
-    let noun = planned.noun();
+    let noun = planned.operation_name();
     let text = format!(
         "A {noun} stops {which} members of the old cluster. The member on {name} could not be stopped: {why}. {state}. Correct the cause and run \
          `terraform apply` again."
@@ -285,7 +303,11 @@ fn not_stopped(planned: &Planned, name: &str, why: &str) -> Diagnostic {
         .at(CLUSTER.servers().entry_path(name))
 }
 
-fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
+fn refusal_errors(
+    cluster: &str,
+    planned: &PlannedRecovery,
+    reasons: &BTreeMap<String, Vec<RecoveryRefusal>>,
+) -> Diagnostics {
     let refused = reasons.iter().map(|(server, reasons)| {
         let mut text = String::new();
         for reason in reasons {
@@ -304,14 +326,14 @@ fn refusals(cluster: &str, planned: &Planned, reasons: &BTreeMap<String, Vec<Rec
                 | RecoveryRefusal::Unreachable(_)
                 | RecoveryRefusal::UnknownLostServer,
             ) => RECOVERY.lost().untyped(),
-            _ if planned.rolls_back() => RECOVERY.snapshot_file().untyped(),
+            _ if planned.is_rollback() => RECOVERY.snapshot_file().untyped(),
             _ => RECOVERY.survivor().untyped(),
         };
         Diagnostic::error(
-            format!("The {} of cluster {cluster} was not started", planned.noun()),
+            format!("The {} of cluster {cluster} was not started", planned.operation_name()),
             text,
         )
-        .at(at().join(attribute))
+        .at(recovery_path().join(attribute))
         .with_default_code(reasons.first().map(Into::into))
     });
     refused.collect()
@@ -344,7 +366,7 @@ mod tests {
     use super::super::plan;
     use super::*;
 
-    fn block(survivor: &str, lost: &[&str], phrase: &str, servers: &[&str]) -> Value {
+    fn cluster_with_recovery(survivor: &str, lost: &[&str], phrase: &str, servers: &[&str]) -> Value {
         let servers = servers
             .iter()
             .map(|name| ((*name).to_owned(), Value::from(*name)))
@@ -366,49 +388,49 @@ mod tests {
         ])
     }
 
-    const PHRASE: &str = "Recover main from a, and lose the writes that only b, c had";
+    const ACKNOWLEDGEMENT: &str = "Recover main from a, and lose the writes that only b, c had";
 
     #[test]
-    fn both_wordings_confirm_one_recovery() {
-        let released = block(
+    fn both_acknowledgement_wordings_confirm_the_same_recovery() {
+        let released = cluster_with_recovery(
             "a",
             &["b", "c"],
             "main goes on from a, and what only b, c had is lost",
             &["a"],
         );
-        let plain = block("a", &["c", "b"], PHRASE, &["a"]);
+        let plain = cluster_with_recovery("a", &["c", "b"], ACKNOWLEDGEMENT, &["a"]);
         assert_eq!((validate(&released), validate(&plain)), (None, None));
         assert!(pending_recovery(&released, &plain).is_none() && pending_recovery(&plain, &released).is_none());
-        assert!(pending_recovery(&plain, &block("a", &["d"], "", &["a"])).is_some());
+        assert!(pending_recovery(&plain, &cluster_with_recovery("a", &["d"], "", &["a"])).is_some());
     }
 
     #[test]
-    fn it_is_done_only_with_the_right_phrase() {
+    fn a_recovery_needs_the_right_acknowledgement() {
         let wrong = |survivor, lost: &[&str], phrase, servers: &[&str]| {
-            validate(&block(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
+            validate(&cluster_with_recovery(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
         };
-        assert_eq!(wrong("a", &["c", "b"], PHRASE, &["a", "d"]), None);
-        let at = |name| Some(Some(at().attribute(name)));
+        assert_eq!(wrong("a", &["c", "b"], ACKNOWLEDGEMENT, &["a", "d"]), None);
+        let at = |name| Some(Some(recovery_path().attribute(name)));
         assert_eq!(wrong("a", &["b", "c"], "yes", &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b"], PHRASE, &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["a", "b"]), at("lost"));
-        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["d"]), at("survivor"));
+        assert_eq!(wrong("a", &["b"], ACKNOWLEDGEMENT, &["a"]), at("accept_data_loss"));
+        assert_eq!(wrong("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "b"]), at("lost"));
+        assert_eq!(wrong("a", &["b", "c"], ACKNOWLEDGEMENT, &["d"]), at("survivor"));
     }
 
     #[test]
     fn a_null_among_the_lost_servers_is_refused() {
-        let mut config = block("a", &["b", "c"], PHRASE, &["a"]);
+        let mut config = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a"]);
         config.set(CLUSTER.recovery().lost(), vec![Value::Null]);
         assert!(validate(&config).is_some());
     }
 
     #[test]
     fn the_same_recovery_has_the_same_token_and_happens_once() {
-        let mut prior = block("a", &[], "", &["a", "b", "c"]);
+        let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         let planned = || {
-            let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
-            let (recovery, diagnostics) = refine(&prior, &mut planned, &Value::object([("token", Value::Null)]));
+            let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "d"]);
+            let (recovery, diagnostics) = plan_recovery(&prior, &mut planned, &Value::object([("token", Value::Null)]));
             assert!(!diagnostics.has_errors() && recovery.is_some(), "{diagnostics:?}");
             planned
         };
@@ -417,7 +439,7 @@ mod tests {
         assert_ne!(first.get("token"), prior.get("token"));
         assert_eq!(first.get("founders"), &Value::List(vec!["a".into()]));
         assert_eq!(
-            pending_recovery(&prior, &first).unwrap().after,
+            pending_recovery(&prior, &first).unwrap().new_token,
             first.get("token").as_str().unwrap()
         );
         assert!(pending_recovery(&first, &first).is_none(), "it has been made");
@@ -428,14 +450,14 @@ mod tests {
 
     #[test]
     fn a_configured_token_has_to_change_for_a_recovery() {
-        let mut prior = block("a", &[], "", &["a", "b", "c"]);
+        let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         for (token, complaints) in [("t", 1), ("u", 0)] {
-            let mut planned = block("a", &["b", "c"], PHRASE, &["a"]);
+            let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a"]);
             planned.set("token", token);
             let config = planned.clone();
             let refounding = plan::check_identity_unchanged(&prior, &planned, false);
-            let (_, diagnostics) = refine(&prior, &mut planned, &config);
+            let (_, diagnostics) = plan_recovery(&prior, &mut planned, &config);
             assert!(diagnostics.iter().any(|one| one.code == Some("recovery-leaves-quorum")));
             assert_eq!(
                 refounding.iter().chain(diagnostics.iter()).count(),
@@ -447,14 +469,14 @@ mod tests {
 
     #[test]
     fn a_rollback_runs_only_while_the_state_has_the_acknowledged_token() {
-        let mut planned = block("a", &[], "", &["a"]);
+        let mut planned = cluster_with_recovery("a", &[], "", &["a"]);
         let consent = "Roll back main to the snapshot, and lose all later writes of the cluster with the token t";
         let recovery = Value::object([("snapshot_file", "a.db".into()), ("accept_data_loss", consent.into())]);
         planned.set("recovery", recovery);
         let prior = planned.clone();
         assert_eq!(validate(&planned), None);
-        let (recovery, _) = refine(&prior, &mut planned, &Value::Null);
-        assert!(recovery.is_some_and(|recovery| recovery.rolls_back() && recovery.after != "t"));
+        let (recovery, _) = plan_recovery(&prior, &mut planned, &Value::Null);
+        assert!(recovery.is_some_and(|recovery| recovery.is_rollback() && recovery.new_token != "t"));
         let mut imported = planned.clone();
         imported.set("recovery", Value::Null);
         assert!(pending_recovery(&planned, &planned).is_none() && pending_recovery(&imported, &planned).is_none());
@@ -463,11 +485,11 @@ mod tests {
     }
 
     #[test]
-    fn a_leaving_server_has_to_be_named() {
-        let mut prior = block("a", &[], "", &["a", "b", "c", "e"]);
+    fn a_removed_server_has_to_be_listed_as_lost() {
+        let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c", "e"]);
         prior.set("recovery", Value::Null);
-        let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
-        let (_, diagnostics) = refine(&prior, &mut planned, &Value::Null);
+        let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "d"]);
+        let (_, diagnostics) = plan_recovery(&prior, &mut planned, &Value::Null);
         let refusal = diagnostics
             .iter()
             .find(|one| one.detail.contains("\"e\" is removed from"));

@@ -1,6 +1,6 @@
 //! Sizes in bytes, as messages show them.
 
-pub(in crate::blocks::action) fn size(bytes: u64) -> String {
+pub(in crate::blocks::action) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let (mut integer, mut unit, mut rest) = (bytes, "B", 0);
     for next in UNITS {
@@ -18,14 +18,14 @@ pub(in crate::blocks::action) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::size;
+    use super::format_bytes;
 
     #[test]
-    fn sizes_are_short() {
-        assert_eq!(size(0), "0 B");
-        assert_eq!(size(1023), "1023 B");
-        assert_eq!(size(1536), "1.5 KiB");
-        assert_eq!(size(300 << 20), "300 MiB");
-        assert_eq!(size(2 << 30), "2.0 GiB");
+    fn sizes_are_shown_in_binary_units() {
+        assert_eq!(format_bytes(0), "0 B");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(1536), "1.5 KiB");
+        assert_eq!(format_bytes(300 << 20), "300 MiB");
+        assert_eq!(format_bytes(2 << 30), "2.0 GiB");
     }
 }

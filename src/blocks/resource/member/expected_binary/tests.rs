@@ -13,7 +13,7 @@ fn observation_with_checksums(there: &str, runs: Option<&str>) -> ObservedMember
     }
 }
 
-fn block(version: &str, binary: Value, sum: Option<&str>) -> Value {
+fn member_block(version: &str, binary: Value, sum: Option<&str>) -> Value {
     Value::object([
         ("version", version.into()),
         ("binary", binary),
@@ -26,9 +26,9 @@ fn version() -> Version {
 }
 
 #[test]
-fn a_changed_program_is_brought_again_and_what_runs_it_restarted() {
-    let left = block("3.6.14", Value::Null, Some("right"));
-    let program = known(&left, &left);
+fn a_changed_binary_is_reinstalled_and_its_process_restarted() {
+    let left = member_block("3.6.14", Value::Null, Some("right"));
+    let program = from_state_and_plan(&left, &left);
     let fine = observation_with_checksums("right", Some("right"));
     assert!(!program.needs_install(&version(), &fine) && !program.running_binary_differs(&fine));
     // The file was changed under a process, and the process was started from it.
@@ -40,35 +40,38 @@ fn a_changed_program_is_brought_again_and_what_runs_it_restarted() {
     let mended = observation_with_checksums("right", Some("wrong"));
     assert!(!program.needs_install(&version(), &mended) && program.running_binary_differs(&mended));
     // The next run finds the process as it was, however this one ended.
-    assert!(known(&left, &left).running_binary_differs(&mended));
+    assert!(from_state_and_plan(&left, &left).running_binary_differs(&mended));
     // A program that this run installed is right, regardless of the state.
     let other = observation_with_checksums("other", Some("other"));
     assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
 }
 
 #[test]
-fn nothing_is_compared_with_a_sum_of_something_else() {
-    let left = block("3.6.14", Value::Null, Some("right"));
+fn the_checksum_of_another_version_or_source_is_not_compared() {
+    let left = member_block("3.6.14", Value::Null, Some("right"));
     let other = observation_with_checksums("other", Some("other"));
     for (prior, planned) in [
         // A state of an older provider, another version, and the user's own file on the server.
-        (block("3.6.14", Value::Null, None), block("3.6.14", Value::Null, None)),
-        (block("3.6.13", Value::Null, Some("right")), left.clone()),
+        (
+            member_block("3.6.14", Value::Null, None),
+            member_block("3.6.14", Value::Null, None),
+        ),
+        (member_block("3.6.13", Value::Null, Some("right")), left.clone()),
         (Value::Null, left.clone()),
     ] {
-        let program = known(&prior, &planned);
+        let program = from_state_and_plan(&prior, &planned);
         assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
     }
     let own = Value::object([("host_path", "/opt/etcd".into())]);
-    let own = block("3.6.14", own, Some("right"));
-    let program = known(&own, &own);
+    let own = member_block("3.6.14", own, Some("right"));
+    let program = from_state_and_plan(&own, &own);
     assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
     assert!(
         program.running_binary_differs(&observation_with_checksums("other", Some("right"))),
         "it is run from there"
     );
     // From elsewhere now: brought once.
-    let elsewhere = block("3.6.14", Value::object([("upload", "etcd".into())]), None);
-    let program = known(&left, &elsewhere);
+    let elsewhere = member_block("3.6.14", Value::object([("upload", "etcd".into())]), None);
+    let program = from_state_and_plan(&left, &elsewhere);
     assert!(program.needs_install(&version(), &other));
 }

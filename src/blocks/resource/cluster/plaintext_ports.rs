@@ -7,7 +7,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// It needs no topology, since the address of a new machine is unknown in the plan.
-pub(super) fn warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn opened_ports_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let public_port =
         |server: &Value| (!server.get(SERVER.public_address()).is_null()).then(|| server.known(SERVER.peer_port()));
     let opened = planned.known(CLUSTER.servers())?.iter().filter_map(|(name, server)| {
@@ -18,5 +18,5 @@ pub(super) fn warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
         Some(format!("{name} ({address}, {port})"))
     });
     let listeners: Vec<String> = opened.collect();
-    (!listeners.is_empty()).then(|| Warning::PlainPortOpens { listeners }.into())
+    (!listeners.is_empty()).then(|| Warning::PlaintextPortOpens { listeners }.into())
 }

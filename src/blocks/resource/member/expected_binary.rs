@@ -7,7 +7,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Compares the prior state with the plan.
-pub(super) fn known(prior: &Value, planned: &Value) -> ExpectedBinary {
+pub(super) fn from_state_and_plan(prior: &Value, planned: &Value) -> ExpectedBinary {
     let binary = planned.get(MEMBER.binary());
     let on_server = binary.known(BINARY.host_path()).is_some();
     let of_program = on_server || binary.known(BINARY.upload()).is_some();

@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
 /// Without a value in the configuration, an adopted cluster keeps its own, and any other cluster has none.
-pub(super) fn refine(
+pub(super) fn plan(
     prior: &Value,
     planned: &mut Value,
     config: &Value,

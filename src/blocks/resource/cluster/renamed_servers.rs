@@ -22,7 +22,7 @@ use crate::plugin::value::Value;
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
-pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub async fn check_shifted_names(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let shifted = shifted_server_names(prior, planned);
     if shifted.is_empty() {
         return None;
@@ -30,11 +30,11 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if prior.known(CLUSTER.founding()) != Some(BOOTSTRAPPED) {
         return None;
     }
-    let before = super::bootstrap_status::before(prior).ok()??;
+    let before = super::bootstrap_status::decode_prior_state(prior).ok()??;
     let asked = shifted.into_iter().map(|(name, other)| {
         let before = &before;
         async move {
-            let member = holds(connections, &before.cluster, before, &other).await?;
+            let member = member_name_on_machine(connections, &before.cluster, before, &other).await?;
             (member == other).then(|| (name, vec![LocationError::HoldsOtherMember(other)]))
         }
     });
@@ -50,7 +50,12 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
 }
 
 /// The member that the machine of a server holds, as the state has that server.
-async fn holds(connections: &Connections, cluster: &ClusterModel, before: &PriorCluster, name: &str) -> Option<String> {
+async fn member_name_on_machine(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    before: &PriorCluster,
+    name: &str,
+) -> Option<String> {
     let host = connections
         .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, false)
         .await

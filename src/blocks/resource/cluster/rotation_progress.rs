@@ -1,6 +1,6 @@
 //! How far the servers have come in replacing their authorities.
 
-use super::cas::{ISSUED, ISSUING, TRUSTED, TRUSTING};
+use super::cas::{ROTATION_ISSUED, ROTATION_ISSUING, ROTATION_TRUSTED, ROTATION_TRUSTING};
 use crate::backend::etcd::cluster::certificates::{self, ObservedCertificates};
 use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::config::schema::cluster::CLUSTER;
@@ -8,7 +8,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::{Value, from_value};
 
 /// Moves `rotation` on, if every server has done the step that the state records.
-pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
+pub(super) async fn advance_rotation(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
     let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;
     };
@@ -19,8 +19,8 @@ pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, s
     let seen = certificates::observe_certificates(connections, cluster).await;
     let all = |done: &dyn Fn(&ObservedCertificates) -> bool| seen.values().all(|one| one.as_ref().is_ok_and(done));
     let next = match step.as_str() {
-        TRUSTING if all(&|one| one.runs_with_cas(&authorities)) => TRUSTED,
-        ISSUING if all(&|one| one.are_all_signed_by(&authorities)) => ISSUED,
+        ROTATION_TRUSTING if all(&|one| one.runs_with_cas(&authorities)) => ROTATION_TRUSTED,
+        ROTATION_ISSUING if all(&|one| one.are_all_signed_by(&authorities)) => ROTATION_ISSUED,
         _ => return,
     };
     state.set(CLUSTER.rotation(), next);

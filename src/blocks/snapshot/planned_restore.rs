@@ -6,7 +6,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
 /// A new cluster has no token yet.
-fn key(cluster: &Value) -> Option<String> {
+fn session_key(cluster: &Value) -> Option<String> {
     let servers: Vec<&str> = cluster.known(CLUSTER.servers())?.keys().map(String::as_str).collect();
     Some(format!(
         "restore {} {}",
@@ -15,12 +15,12 @@ fn key(cluster: &Value) -> Option<String> {
     ))
 }
 
-pub fn note_restore(connections: &Connections, cluster: &Value, restore: Option<PlannedRestore>) {
-    if let Some(key) = key(cluster) {
+pub fn record_planned_restore(connections: &Connections, cluster: &Value, restore: Option<PlannedRestore>) {
+    if let Some(key) = session_key(cluster) {
         connections.session(&key).plans.record_planned_restore(restore);
     }
 }
 
 pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<PlannedRestore> {
-    connections.session(&key(cluster)?).plans.planned_restore()
+    connections.session(&session_key(cluster)?).plans.planned_restore()
 }

@@ -17,10 +17,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Number, Value};
 
-const TIMING: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
+const TIMING_ATTRIBUTES: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
 
-/// Plans `measured`, `source_addresses` and the timing: unknown as far as a preflight will tell.
-pub(super) fn refine(
+/// Plans `measured`, `unconfigured_source_addresses` and the timing: unknown as far as a preflight will tell.
+pub(super) fn plan_measurements(
     prior: &Value,
     planned: &mut Value,
     config: &Value,
@@ -35,19 +35,19 @@ pub(super) fn refine(
     let dials = checks.tests_peer_ports() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
     match topology {
         Some(topology) if !dials => {
-            let pairs = pairs(prior, topology);
+            let pairs = still_valid_pairs(prior, topology);
             let before = prior.known(CLUSTER.measured().links()).unwrap_or_default();
             if pairs == before {
                 // As it is, to the last digit; but an address may have been given meanwhile.
                 let sources = if pairs.is_empty() {
                     Value::Null
                 } else {
-                    source_addresses(&pairs, topology)
+                    unconfigured_source_addresses(&pairs, topology)
                 };
                 planned.set(CLUSTER.source_addresses(), sources);
                 planned.set(CLUSTER.measured(), prior.get(CLUSTER.measured()).clone());
             } else {
-                put(planned, pairs, topology);
+                set_measured_attributes(planned, pairs, topology);
             }
         }
         _ => {
@@ -59,38 +59,38 @@ pub(super) fn refine(
         }
     }
     let new_networks = new_networks(prior, planned);
-    let before = before(prior);
+    let before = prior_timing(prior);
     let measures = dials
         && checks.measures_round_trips()
         && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
-    let open = TIMING.map(|name| config.get(name).is_null());
+    let open = TIMING_ATTRIBUTES.map(|name| config.get(name).is_null());
     if measures && before.is_some() && open.contains(&true) {
         let new = new_networks.map(|new| new.into_iter().collect::<Vec<_>>().join(", "));
-        diagnostics.push(Warning::TimingMayChange { new }.into());
+        diagnostics.push(Warning::TimingMayChange { new_networks: new }.into());
     }
-    for (name, open) in TIMING.into_iter().zip(open) {
+    for (name, open) in TIMING_ATTRIBUTES.into_iter().zip(open) {
         if open && measures {
             planned.set(name, Value::Unknown);
         }
     }
-    let longest = longest(prior.known(CLUSTER.measured().links()).unwrap_or_default());
+    let longest = max_round_trip_ms(prior.known(CLUSTER.measured().links()).unwrap_or_default());
     if !measures {
-        set_timing(planned, unset_timing(prior, config, longest), config);
+        set_timing(planned, timing_for_unset_attributes(prior, config, longest), config);
     }
-    let lowered = config.known(CLUSTER.election_timeout()).filter(|chosen| {
-        *chosen < i64::from(timing::MIN_ELECTION_TIMEOUT_MS)
-            && before.is_some_and(|before| *chosen < i64::from(before.election_timeout_ms))
+    let lowered = config.known(CLUSTER.election_timeout()).filter(|configured_ms| {
+        *configured_ms < i64::from(timing::MIN_ELECTION_TIMEOUT_MS)
+            && before.is_some_and(|before| *configured_ms < i64::from(before.election_timeout_ms))
     });
     match lowered {
-        Some(chosen) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { chosen }.into()),
+        Some(configured_ms) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into()),
         None => diagnostics.extend(short_timeout_warning(config, longest)),
     }
 }
 
 /// The timing for what the configuration leaves open. It stays as it is, unless it may follow from a short timeout that is no longer configured.
-fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTiming {
+fn timing_for_unset_attributes(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTiming {
     let rule = RaftTiming::for_round_trip(longest.unwrap_or(0.0));
-    let Some(before) = before(prior) else {
+    let Some(before) = prior_timing(prior) else {
         return timing::ETCD_DEFAULT_TIMING;
     };
     // An adopted cluster has its own timing.
@@ -110,16 +110,16 @@ fn unset_timing(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTimi
 }
 
 /// `longest` is the longest round trip in ms, if any was measured.
-fn short_timeout_warning(config: &Value, longest: Option<f64>) -> Option<Diagnostic> {
-    let chosen = config.known(CLUSTER.election_timeout())?;
-    let least = (10.0 * longest.unwrap_or(0.0)).max(timing::MIN_ELECTION_TIMEOUT_MS.into());
-    let advised = RaftTiming::for_round_trip(longest.unwrap_or(0.0)).election_timeout_ms;
-    let is_short = f64::from(u32::try_from(chosen).ok()?) < least && chosen < i64::from(advised);
+fn short_timeout_warning(config: &Value, longest_round_trip_ms: Option<f64>) -> Option<Diagnostic> {
+    let configured_ms = config.known(CLUSTER.election_timeout())?;
+    let least = (10.0 * longest_round_trip_ms.unwrap_or(0.0)).max(timing::MIN_ELECTION_TIMEOUT_MS.into());
+    let advised_ms = RaftTiming::for_round_trip(longest_round_trip_ms.unwrap_or(0.0)).election_timeout_ms;
+    let is_short = f64::from(u32::try_from(configured_ms).ok()?) < least && configured_ms < i64::from(advised_ms);
     is_short.then(|| {
         Warning::ElectionTimeoutShort {
-            longest,
-            chosen,
-            advised,
+            longest_round_trip_ms,
+            configured_ms,
+            advised_ms,
         }
         .into()
     })
@@ -129,7 +129,7 @@ fn short_timeout_warning(config: &Value, longest: Option<f64>) -> Option<Diagnos
 /// every old value of a list that is unknown as a whole.
 fn plan_measured_for_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
     let old = prior.known(CLUSTER.servers())?;
-    let kept = pairs(prior, topology);
+    let kept = still_valid_pairs(prior, topology);
     let is_growth = fresh.iter().all(|name| !old.contains_key(name));
     if !is_growth || kept.is_empty() || kept != prior.known(CLUSTER.measured().links())? {
         return None;
@@ -153,11 +153,11 @@ fn new_pairs<'t>(prior: &Value, topology: &'t Topology) -> impl Iterator<Item = 
     pairs.filter(move |(from, to)| from != to && (is_new(from) || is_new(to)))
 }
 
-fn is_between(pair: &Value, from: &str, to: &str) -> bool {
+fn pair_has_ends(pair: &Value, from: &str, to: &str) -> bool {
     pair.known(MEASURED_PAIR.from()) == Some(from) && pair.known(MEASURED_PAIR.to()) == Some(to)
 }
 
-fn before(prior: &Value) -> Option<RaftTiming> {
+fn prior_timing(prior: &Value) -> Option<RaftTiming> {
     let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
     Some(RaftTiming {
         heartbeat_interval_ms: number(CLUSTER.heartbeat_interval())?,
@@ -167,9 +167,9 @@ fn before(prior: &Value) -> Option<RaftTiming> {
 
 /// Sets what the configuration leaves open.
 fn set_timing(planned: &mut Value, computed: RaftTiming, config: &Value) {
-    let values = TIMING.map(|name| config.get(name));
+    let values = TIMING_ATTRIBUTES.map(|name| config.get(name));
     if values.iter().any(|value| value.is_unknown()) {
-        for (name, value) in TIMING.into_iter().zip(values) {
+        for (name, value) in TIMING_ATTRIBUTES.into_iter().zip(values) {
             if value.is_null() {
                 planned.set(name, Value::Unknown);
             }
@@ -195,7 +195,7 @@ fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
 }
 
 /// The measured pairs of the state that are as they were.
-fn pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
+fn still_valid_pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
     let pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
     let is_unchanged = |pair: &&Value| {
         let (from, to) = (pair.known(MEASURED_PAIR.from()), pair.known(MEASURED_PAIR.to()));
@@ -207,14 +207,17 @@ fn pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
     pairs.iter().filter(is_unchanged).cloned().collect()
 }
 
-fn put(block: &mut Value, pairs: Vec<Value>, topology: &Topology) {
+fn set_measured_attributes(block: &mut Value, pairs: Vec<Value>, topology: &Topology) {
     if pairs.is_empty() {
         block.set(CLUSTER.measured(), Value::Null);
         block.set(CLUSTER.source_addresses(), Value::Null);
         return;
     }
-    block.set(CLUSTER.source_addresses(), source_addresses(&pairs, topology));
-    let longest_round_trip_ms = longest(&pairs);
+    block.set(
+        CLUSTER.source_addresses(),
+        unconfigured_source_addresses(&pairs, topology),
+    );
+    let longest_round_trip_ms = max_round_trip_ms(&pairs);
     block.set(
         CLUSTER.measured(),
         object!(MEASURED {
@@ -227,7 +230,7 @@ fn put(block: &mut Value, pairs: Vec<Value>, topology: &Topology) {
 
 /// Derives `measured.majority_round_trip_ms`. A server has none if one of its pairs was not measured, as in an imported cluster.
 pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
-    let (Some(pairs), servers) = (round_trips(block), topology.servers()) else {
+    let (Some(pairs), servers) = (round_trips_ms(block), topology.servers()) else {
         return;
     };
     let between = |one: &Server, other: &Server| {
@@ -250,15 +253,15 @@ pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
 
 /// The longest round trip between two servers, as the state has it.
 pub(super) fn longest_round_trip(state: &Value) -> Option<Duration> {
-    let ms = longest(state.known(CLUSTER.measured().links())?)?;
+    let ms = max_round_trip_ms(state.known(CLUSTER.measured().links())?)?;
     Duration::try_from_secs_f64(ms / 1000.0).ok()
 }
 
-fn longest(pairs: &[Value]) -> Option<f64> {
-    pairs.iter().filter_map(round_trip).max_by(f64::total_cmp)
+fn max_round_trip_ms(pairs: &[Value]) -> Option<f64> {
+    pairs.iter().filter_map(pair_round_trip_ms).max_by(f64::total_cmp)
 }
 
-fn round_trip(pair: &Value) -> Option<f64> {
+fn pair_round_trip_ms(pair: &Value) -> Option<f64> {
     match pair.get(MEASURED_PAIR.round_trip_ms()) {
         Value::Number(Number::Float(ms)) => Some(*ms),
         Value::Number(Number::Decimal(digits)) => digits.parse().ok(),
@@ -267,13 +270,13 @@ fn round_trip(pair: &Value) -> Option<f64> {
 }
 
 /// Has other blocks know what a state, or a plan, says of the round trips. A plan that does not know them yet changes nothing.
-pub(super) fn remember(connections: &Connections, state: &Value) {
-    let Some((pairs, token)) = round_trips(state).zip(state.known(CLUSTER.token())) else {
+pub(super) fn record_in_session(connections: &Connections, state: &Value) {
+    let Some((pairs, token)) = round_trips_ms(state).zip(state.known(CLUSTER.token())) else {
         return;
     };
     let session = connections.session(token);
     session.measurements.record_round_trips_ms(pairs);
-    if let Ok(cluster) = super::to_model(state) {
+    if let Ok(cluster) = super::decode_without_cas(state) {
         session
             .measurements
             .record_leader_preference(cluster.leader_preference());
@@ -281,19 +284,19 @@ pub(super) fn remember(connections: &Connections, state: &Value) {
 }
 
 /// In ms, by who dials whom.
-fn round_trips(state: &Value) -> Option<BTreeMap<(String, String), f64>> {
+fn round_trips_ms(state: &Value) -> Option<BTreeMap<(String, String), f64>> {
     let pairs = state.known(CLUSTER.measured().links())?;
     let each = pairs.iter().filter_map(|pair| {
         let end = |name: Field<String>| pair.known(name).map(str::to_owned);
         Some((
             (end(MEASURED_PAIR.from())?, end(MEASURED_PAIR.to())?),
-            round_trip(pair)?,
+            pair_round_trip_ms(pair)?,
         ))
     });
     Some(each.collect())
 }
 
-fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {
+fn unconfigured_source_addresses(pairs: &[Value], topology: &Topology) -> Value {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for pair in pairs {
         let (Some(from), Some(source)) = (
@@ -319,7 +322,7 @@ fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {
     Value::Map(all.collect())
 }
 
-fn unmeasured(topology: &Topology, (from, to): (&str, &str)) -> Value {
+fn unmeasured_pair_value(topology: &Topology, (from, to): (&str, &str)) -> Value {
     object!(MEASURED_PAIR {
         from,
         to,
@@ -334,7 +337,7 @@ fn unmeasured(topology: &Topology, (from, to): (&str, &str)) -> Value {
 }
 
 /// Puts what was found into the state, and the timing that follows where the plan left it open.
-pub(super) fn complete(
+pub(super) fn write_preflight_results(
     state: &mut Value,
     prior: &Value,
     findings: &PreflightMeasurements,
@@ -342,16 +345,20 @@ pub(super) fn complete(
     config: &Value,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mut all = pairs(prior, topology);
-    let found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
-    let measured = |(from, to)| found.iter().find(|pair| is_between(pair, from, to));
+    let mut all = still_valid_pairs(prior, topology);
+    let found: Vec<Value> = findings.pairs.iter().filter_map(measured_pair_value).collect();
+    let measured = |(from, to)| found.iter().find(|pair| pair_has_ends(pair, from, to));
     if state
         .known(CLUSTER.measured().links())
         .is_some_and(|links| links.iter().any(Value::is_unknown))
     {
         // The plan of a growth has promised the old pairs as they are, and an element for each new one.
         let new = new_pairs(prior, topology);
-        all.extend(new.map(|ends| measured(ends).cloned().unwrap_or_else(|| unmeasured(topology, ends))));
+        all.extend(new.map(|ends| {
+            measured(ends)
+                .cloned()
+                .unwrap_or_else(|| unmeasured_pair_value(topology, ends))
+        }));
     } else {
         let ends =
             |pair: &Value| [MEASURED_PAIR.from(), MEASURED_PAIR.to()].map(|end| pair.known(end).map(str::to_owned));
@@ -359,16 +366,16 @@ pub(super) fn complete(
         all.extend(found.iter().cloned());
         all.sort_by_key(ends);
     }
-    let longest = longest(&all);
+    let longest = max_round_trip_ms(&all);
     if [CLUSTER.measured().untyped(), CLUSTER.source_addresses().untyped()]
         .iter()
         .any(|name| !state.get(name).is_wholly_known())
     {
-        put(state, all, topology);
+        set_measured_attributes(state, all, topology);
     }
     let rule = RaftTiming::for_round_trip(longest.unwrap_or(0.0));
-    let before = before(prior);
-    if TIMING.iter().any(|name| state.get(name).is_unknown()) {
+    let before = prior_timing(prior);
+    if TIMING_ATTRIBUTES.iter().any(|name| state.get(name).is_unknown()) {
         set_timing(state, before.map_or(rule, |before| before.max_per_field(rule)), config);
     }
     if !findings.pairs.is_empty() {
@@ -377,7 +384,7 @@ pub(super) fn complete(
     diagnostics
 }
 
-fn pair(pair: &crate::core::membership::preflight::DialedPair) -> Option<Value> {
+fn measured_pair_value(pair: &crate::core::membership::preflight::DialedPair) -> Option<Value> {
     let DialOutcome::Open(trip) = &pair.outcome else {
         return None;
     };

@@ -7,7 +7,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// Warns if the cluster is recovered, or has no quorum and so gets that advice.
-pub(super) fn warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn v2_keys_lost_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_on = prior
         .known(MEMBER.configuration())?
         .lines()

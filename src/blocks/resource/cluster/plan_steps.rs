@@ -5,11 +5,11 @@ use std::future::ready;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring, rolling_back};
+use super::{ClusterResource, measurements, outdated_state, plan, recovery, renamed_servers, restore, rollback};
 use crate::blocks::ownership::bootstrapped::{is_all_data_lost, with_known_bootstrap_phase};
 use crate::blocks::ownership::outdated_state::record_cluster_servers;
 use crate::blocks::ownership::{cluster_destroy_notes, machine_replacement, rebootstrap, shrinking};
-use crate::blocks::snapshot::planned::note_restore;
+use crate::blocks::snapshot::planned_restore::record_planned_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
@@ -24,7 +24,7 @@ use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const ALL: &[RunIntent] = &[
+const ALL_INTENTS: &[RunIntent] = &[
     Bootstrap,
     Restore,
     UpdateExisting,
@@ -36,15 +36,15 @@ const ALL: &[RunIntent] = &[
 ];
 const BOOTSTRAPPED_INTENTS: &[RunIntent] = &[UpdateExisting, Adopt, Recover, RollBack, MayReplaceLostCluster];
 /// A rollback needs none of the members' data.
-const KEEPS_DATA: &[RunIntent] = &[UpdateExisting, Adopt, Recover, MayReplaceLostCluster];
-const NEW: &[RunIntent] = &[Bootstrap, Restore];
+const INTENTS_THAT_KEEP_DATA: &[RunIntent] = &[UpdateExisting, Adopt, Recover, MayReplaceLostCluster];
+const NEW_CLUSTER_INTENTS: &[RunIntent] = &[Bootstrap, Restore];
 
 /// A plan whose values are final.
-struct Plan<'a> {
+struct FinalPlan<'a> {
     intent: RunIntent,
     prior: &'a Value,
     /// The state, with what this run knows of the founding.
-    known: &'a Value,
+    prior_with_bootstrap_status: &'a Value,
     planned: &'a Value,
 }
 
@@ -52,16 +52,22 @@ impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
         let (prior, config) = (&request.prior, &request.config);
         let founded = self.is_bootstrapped_for_plan(prior, &request.planned).await;
-        let known = &with_known_bootstrap_phase(prior, founded);
-        let intent = self.intent(prior, &request.planned, founded);
+        let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior, founded);
+        let intent = self.decide_intent(prior, &request.planned, founded);
 
-        let (mut planned, mut of_values) = plan::refine(prior, request.planned, config, founded);
-        let (mut snapshot, starts_over) =
-            restoring::refine(&self.connections, intent, known, &mut planned, &mut of_values).await;
-        let (recovery, of_recovery) = recovering::refine(prior, &mut planned, config);
+        let (mut planned, mut of_values) = plan::plan_attributes(prior, request.planned, config, founded);
+        let (mut snapshot, starts_over) = restore::plan_restore(
+            &self.connections,
+            intent,
+            prior_with_bootstrap_status,
+            &mut planned,
+            &mut of_values,
+        )
+        .await;
+        let (recovery, of_recovery) = recovery::plan_recovery(prior, &mut planned, config);
         of_values.append(of_recovery);
         if intent != Destroy {
-            match rolling_back::refine(&self.connections.snapshot_stores(), prior, &mut planned).await {
+            match rollback::plan_rollback(&self.connections.snapshot_stores(), prior, &mut planned).await {
                 Ok(Some((restore, warnings))) => {
                     snapshot = Some(restore);
                     of_values.append(warnings);
@@ -73,20 +79,24 @@ impl ClusterResource {
         if recovery.is_none() {
             plan::leave_bootstrap_phase_unknown(prior, &mut planned, founded);
         }
-        let mut requires_replace = plan::another_cluster(prior, &planned, config, recovery.is_some());
+        let mut requires_replace = plan::paths_requiring_replacement(prior, &planned, config, recovery.is_some());
         requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
 
-        let plan = Plan {
+        let plan = FinalPlan {
             intent,
             prior,
-            known,
+            prior_with_bootstrap_status,
             planned: &planned,
         };
         // Of two plans that conflict, the later one finds the other's note while it writes its own.
-        let conflicts =
-            rebootstrap::plan_create_or_keep(&self.connections, rebootstrap::ETCD_RESOURCE_TYPES, known, &planned);
-        let diagnostics = self.check(&plan, of_values, conflicts).await;
-        self.note(&plan, snapshot, recovery.as_ref());
+        let conflicts = rebootstrap::plan_create_or_keep(
+            &self.connections,
+            rebootstrap::ETCD_RESOURCE_TYPES,
+            prior_with_bootstrap_status,
+            &planned,
+        );
+        let diagnostics = self.run_plan_checks(&plan, of_values, conflicts).await;
+        self.record_plan_in_session(&plan, snapshot, recovery.as_ref());
         PlanResponse {
             requires_replace,
             planned,
@@ -98,12 +108,12 @@ impl ClusterResource {
         }
     }
 
-    fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> RunIntent {
-        let recovery = recovering::pending_recovery(prior, planned);
+    fn decide_intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> RunIntent {
+        let recovery = recovery::pending_recovery(prior, planned);
         let asked = RequestedOperations {
             destroy: terraform_command::is_destroy(),
             recovery: recovery.is_some(),
-            rollback: recovery.is_some_and(|recovery| recovery.rolls_back()),
+            rollback: recovery.is_some_and(|recovery| recovery.is_rollback()),
             restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
@@ -127,27 +137,32 @@ impl ClusterResource {
     }
 
     /// No check changes the plan or depends on another one, and only those of the intent are run.
-    async fn check(&self, plan: &Plan<'_>, of_values: Diagnostics, conflicts: Diagnostics) -> Diagnostics {
-        let &Plan {
+    async fn run_plan_checks(
+        &self,
+        plan: &FinalPlan<'_>,
+        of_values: Diagnostics,
+        conflicts: Diagnostics,
+    ) -> Diagnostics {
+        let &FinalPlan {
             intent,
             prior,
-            known,
+            prior_with_bootstrap_status,
             planned,
         } = plan;
         let connections = &*self.connections;
         #[rustfmt::skip]
         let checks: [(&[RunIntent], BoxFuture<'_, Diagnostics>); 11] = [
-            (ALL,              ready(of_values).boxed()),
+            (ALL_INTENTS,              ready(of_values).boxed()),
             (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == MayReplaceLostCluster) }.boxed()),
-            (KEEPS_DATA,       self.check_replaced_machines(prior, planned).boxed()),
+            (INTENTS_THAT_KEEP_DATA,       self.check_replaced_machines(prior, planned).boxed()),
             (&[UpdateExisting],        async { shrinking::warn_if_cluster_shrinks_first(prior, planned).into_iter().collect() }.boxed()),
-            (NEW,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
-            (ALL,              async { self.check_ca_keys(planned) }.boxed()),
-            (ALL,              async { self.check_logins(prior, planned) }.boxed()),
-            (ALL,              async { links::check_plan_keeps_ssh_access(connections, prior, planned) }.boxed()),
-            (&[UpdateExisting, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
-            (ALL,              ready(conflicts).boxed()),
-            (BOOTSTRAPPED_INTENTS,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
+            (NEW_CLUSTER_INTENTS,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
+            (ALL_INTENTS,              async { self.check_ca_keys(planned) }.boxed()),
+            (ALL_INTENTS,              async { self.check_ssh_logins(prior, planned) }.boxed()),
+            (ALL_INTENTS,              async { links::check_plan_keeps_ssh_access(connections, prior, planned) }.boxed()),
+            (&[UpdateExisting, Adopt], async { outdated_state::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
+            (ALL_INTENTS,              ready(conflicts).boxed()),
+            (BOOTSTRAPPED_INTENTS,          async { renamed_servers::check_shifted_names(connections, prior_with_bootstrap_status, planned).await.into_iter().collect() }.boxed()),
         ];
         let mut findings = Diagnostics::new();
         for (intents, check) in checks {
@@ -159,19 +174,24 @@ impl ClusterResource {
     }
 
     /// Tells the refreshes and plans of the members, and of what the cluster stores. They come after this plan.
-    fn note(&self, plan: &Plan<'_>, snapshot: Option<session::PlannedRestore>, recovery: Option<&recovering::Planned>) {
-        let &Plan {
+    fn record_plan_in_session(
+        &self,
+        plan: &FinalPlan<'_>,
+        snapshot: Option<session::PlannedRestore>,
+        recovery: Option<&recovery::PlannedRecovery>,
+    ) {
+        let &FinalPlan {
             intent, prior, planned, ..
         } = plan;
-        note_restore(&self.connections, planned, snapshot);
-        measured::remember(&self.connections, planned);
+        record_planned_restore(&self.connections, planned, snapshot);
+        measurements::record_in_session(&self.connections, planned);
         if let Some(recovery) = recovery {
-            let session = self.connections.session(&recovery.before);
-            session.plans.record_lost_servers(&recovery.lost);
+            let session = self.connections.session(&recovery.old_token);
+            session.plans.record_lost_servers(&recovery.lost_servers);
             session.plans.record_cluster_stays();
         } else if let Some(token) = prior.known(CLUSTER.token()) {
             let session = self.connections.session(token);
-            if !NEW.contains(&intent) {
+            if !NEW_CLUSTER_INTENTS.contains(&intent) {
                 record_cluster_servers(&session, prior, planned);
             }
             if planned.known(CLUSTER.token()) == Some(token) {
@@ -204,7 +224,7 @@ impl ClusterResource {
         .collect()
     }
 
-    fn check_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
+    fn check_ssh_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
         unreachable::access_denied_errors(
             &self.connections,
             &unreachable::servers_in_block(prior),

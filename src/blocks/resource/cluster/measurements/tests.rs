@@ -3,7 +3,7 @@ use crate::config::model::cluster as model;
 use crate::core::membership::preflight::{ConnectionStats, DialedPair};
 use crate::plugin::path::Path;
 
-const TIMING: [&str; 2] = ["heartbeat_interval", "election_timeout"];
+const TIMING_ATTRIBUTES: [&str; 2] = ["heartbeat_interval", "election_timeout"];
 
 /// A cluster whose servers are at these networks.
 fn cluster(servers: &[(&str, &str)]) -> Value {
@@ -19,7 +19,7 @@ fn cluster(servers: &[(&str, &str)]) -> Value {
     Value::object([("name", "main".into()), ("servers", Value::Map(servers.collect()))])
 }
 
-fn with(mut block: Value, entries: &[(&str, Value)]) -> Value {
+fn with_attributes(mut block: Value, entries: &[(&str, Value)]) -> Value {
     for (name, value) in entries {
         block.set(name, value.clone());
     }
@@ -31,18 +31,18 @@ fn topology(block: &Value) -> Topology {
 }
 
 /// The plan from one to the other, with what it warns of.
-fn planned(prior: &Value, config: &Value) -> (Value, Diagnostics) {
+fn run_plan(prior: &Value, config: &Value) -> (Value, Diagnostics) {
     let mut planned = config.clone();
-    for name in TIMING.into_iter().filter(|name| config.get(name).is_null()) {
+    for name in TIMING_ATTRIBUTES.into_iter().filter(|name| config.get(name).is_null()) {
         planned.set(name, prior.get(name).clone());
     }
     let mut diagnostics = Diagnostics::new();
-    refine(prior, &mut planned, config, Some(&topology(config)), &mut diagnostics);
+    plan_measurements(prior, &mut planned, config, Some(&topology(config)), &mut diagnostics);
     (planned, diagnostics)
 }
 
 fn timing_of(block: &Value) -> [Option<i64>; 2] {
-    TIMING.map(|name| block.get(name).as_i64())
+    TIMING_ATTRIBUTES.map(|name| block.get(name).as_i64())
 }
 
 fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> PreflightMeasurements {
@@ -67,10 +67,10 @@ fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, s
 }
 
 /// The state after an apply with this measurement.
-fn applied(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
-    let (mut state, _) = planned(prior, config);
+fn state_after_apply(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
+    let (mut state, _) = run_plan(prior, config);
     let topology = topology(config);
-    complete(
+    write_preflight_results(
         &mut state,
         prior,
         &measurement_of_one_pair(&topology, "b1", "a1", ms, source),
@@ -82,12 +82,12 @@ fn applied(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
 }
 
 #[test]
-fn a_new_cluster_is_timed_by_what_is_measured() {
+fn a_new_cluster_gets_its_timing_from_the_round_trips() {
     let config = cluster(&[("a1", "A"), ("b1", "B")]);
-    let (plan, warnings) = planned(&Value::Null, &config);
-    assert!(TIMING.iter().all(|name| plan.get(name).is_unknown()) && plan.get("measured").is_unknown());
+    let (plan, warnings) = run_plan(&Value::Null, &config);
+    assert!(TIMING_ATTRIBUTES.iter().all(|name| plan.get(name).is_unknown()) && plan.get("measured").is_unknown());
     assert!(warnings.is_empty());
-    let state = applied(&Value::Null, &config, 212.34, "203.0.113.29");
+    let state = state_after_apply(&Value::Null, &config, 212.34, "203.0.113.29");
     assert_eq!(timing_of(&state), [Some(210), Some(2200)]);
     let pair = &state.at_path(&["measured", "links"]).as_list().unwrap()[0];
     assert_eq!(pair.get("round_trip_ms"), &Value::Number(Number::Float(212.3)));
@@ -98,10 +98,10 @@ fn a_new_cluster_is_timed_by_what_is_measured() {
     let mut server = servers.get("b1").clone();
     server.set("egress_addresses", vec!["203.0.113.29".into()]);
     servers.set("b1", server);
-    let (told, _) = planned(&state, &with(config.clone(), &[("servers", servers)]));
+    let (told, _) = run_plan(&state, &with_attributes(config.clone(), &[("servers", servers)]));
     assert_eq!(told.get("source_addresses"), &Value::object([]));
     assert_eq!(told.get("measured"), state.get("measured"));
-    let (again, warnings) = planned(&state, &config);
+    let (again, warnings) = run_plan(&state, &config);
     for name in ["heartbeat_interval", "election_timeout", "measured", "source_addresses"] {
         assert_eq!(again.get(name), state.get(name), "nothing is measured again: {name}");
     }
@@ -109,41 +109,41 @@ fn a_new_cluster_is_timed_by_what_is_measured() {
 }
 
 #[test]
-fn without_peers_the_defaults_are_known_at_once() {
-    let (plan, _) = planned(&Value::Null, &cluster(&[("a1", "A")]));
+fn a_single_server_has_the_default_timing_in_the_plan() {
+    let (plan, _) = run_plan(&Value::Null, &cluster(&[("a1", "A")]));
     assert_eq!(timing_of(&plan), [Some(100), Some(1000)]);
     assert!(plan.is_wholly_known());
     let off = Value::object([("peer_ports", false.into())]);
-    let (plan, _) = planned(
+    let (plan, _) = run_plan(
         &Value::Null,
-        &with(cluster(&[("a1", "A"), ("b1", "B")]), &[("preflight", off)]),
+        &with_attributes(cluster(&[("a1", "A"), ("b1", "B")]), &[("preflight", off)]),
     );
     assert_eq!(timing_of(&plan), [Some(100), Some(1000)]);
     let untimed = Value::object([("round_trips", false.into())]);
-    let config = with(cluster(&[("a1", "A"), ("b1", "B")]), &[("preflight", untimed)]);
-    let (plan, _) = planned(&Value::Null, &config);
+    let config = with_attributes(cluster(&[("a1", "A"), ("b1", "B")]), &[("preflight", untimed)]);
+    let (plan, _) = run_plan(&Value::Null, &config);
     assert_eq!(timing_of(&plan), [Some(100), Some(1000)]);
     assert!(plan.get("measured").is_unknown());
 }
 
 #[test]
-fn the_users_choice_is_known_in_the_plan() {
+fn configured_timing_is_known_in_the_plan() {
     let servers = [("a1", "A"), ("b1", "B")];
-    let config = with(cluster(&servers), &[("heartbeat_interval", 300.into())]);
-    let (plan, _) = planned(&Value::Null, &config);
+    let config = with_attributes(cluster(&servers), &[("heartbeat_interval", 300.into())]);
+    let (plan, _) = run_plan(&Value::Null, &config);
     assert_eq!(plan.get("heartbeat_interval").as_i64(), Some(300));
     assert!(plan.get("election_timeout").is_unknown());
     assert_eq!(
-        timing_of(&applied(&Value::Null, &config, 20.0, "")),
+        timing_of(&state_after_apply(&Value::Null, &config, 20.0, "")),
         [Some(300), Some(3000)]
     );
-    let config = with(
+    let config = with_attributes(
         cluster(&servers),
         &[("heartbeat_interval", 100.into()), ("election_timeout", 1000.into())],
     );
-    let (mut state, _) = planned(&Value::Null, &config);
+    let (mut state, _) = run_plan(&Value::Null, &config);
     let topology = topology(&config);
-    let warnings = complete(
+    let warnings = write_preflight_results(
         &mut state,
         &Value::Null,
         &measurement_of_one_pair(&topology, "b1", "a1", 180.0, ""),
@@ -157,21 +157,21 @@ fn the_users_choice_is_known_in_the_plan() {
 #[test]
 fn only_a_new_network_changes_the_timing_and_only_upward() {
     let two = cluster(&[("a1", "A"), ("b1", "B")]);
-    let state = with(
-        applied(&Value::Null, &two, 212.0, ""),
+    let state = with_attributes(
+        state_after_apply(&Value::Null, &two, 212.0, ""),
         &[("founding", "founded".into())],
     );
-    let (plan, warnings) = planned(&state, &cluster(&[("a1", "A"), ("b1", "B"), ("b2", "B")]));
+    let (plan, warnings) = run_plan(&state, &cluster(&[("a1", "A"), ("b1", "B"), ("b2", "B")]));
     assert_eq!(timing_of(&plan), [Some(210), Some(2200)]);
     assert!(!plan.get("measured").is_wholly_known() && warnings.is_empty());
     let three = cluster(&[("a1", "A"), ("b1", "B"), ("c1", "C")]);
-    let (plan, warnings) = planned(&state, &three);
-    assert!(TIMING.iter().all(|name| plan.get(name).is_unknown()));
+    let (plan, warnings) = run_plan(&state, &three);
+    assert!(TIMING_ATTRIBUTES.iter().all(|name| plan.get(name).is_unknown()));
     assert!(warnings.iter().next().unwrap().detail.contains("new networks (C)"));
     let topology = topology(&three);
     for (ms, expected) in [(5.0, [Some(210), Some(2200)]), (400.0, [Some(400), Some(4000)])] {
-        let (mut after, _) = planned(&state, &three);
-        complete(
+        let (mut after, _) = run_plan(&state, &three);
+        write_preflight_results(
             &mut after,
             &state,
             &measurement_of_one_pair(&topology, "c1", "a1", ms, ""),
@@ -179,36 +179,39 @@ fn only_a_new_network_changes_the_timing_and_only_upward() {
             &three,
         );
         assert_eq!(timing_of(&after), expected);
-        assert_eq!(round_trips(&after).unwrap().len(), 2, "earlier ones stay");
+        assert_eq!(round_trips_ms(&after).unwrap().len(), 2, "earlier ones stay");
     }
 }
 
 #[test]
-fn pairs_of_servers_that_went_or_moved_are_dropped() {
+fn pairs_of_removed_or_moved_servers_are_dropped() {
     let two = cluster(&[("a1", "A"), ("b1", "B")]);
-    let state = with(applied(&Value::Null, &two, 20.0, ""), &[("founding", "founded".into())]);
-    let (plan, _) = planned(&state, &cluster(&[("a1", "A")]));
+    let state = with_attributes(
+        state_after_apply(&Value::Null, &two, 20.0, ""),
+        &[("founding", "founded".into())],
+    );
+    let (plan, _) = run_plan(&state, &cluster(&[("a1", "A")]));
     assert!(plan.get("measured").is_null() && plan.get("source_addresses").is_null());
     assert_eq!(timing_of(&plan), [Some(100), Some(1000)]);
-    let moved = with(two, &[("founding", "founded".into())]);
+    let moved = with_attributes(two, &[("founding", "founded".into())]);
     let mut servers = moved.get("servers").clone();
     let mut server = servers.get("a1").clone();
     server.set("public_address", "203.0.113.99");
     servers.set("a1", server);
-    let moved = with(moved, &[("servers", servers)]);
-    assert!(pairs(&state, &topology(&moved)).is_empty());
+    let moved = with_attributes(moved, &[("servers", servers)]);
+    assert!(still_valid_pairs(&state, &topology(&moved)).is_empty());
 }
 
 #[test]
-fn a_state_without_measurements_stays_without() {
+fn a_state_without_measurements_gets_none_from_a_plan() {
     let two = cluster(&[("a1", "A"), ("b1", "B")]);
     let entries = [
         ("founding", "founded".into()),
         ("heartbeat_interval", 150.into()),
         ("election_timeout", 1500.into()),
     ];
-    let imported = with(two.clone(), &entries);
-    let (plan, warnings) = planned(&imported, &two);
+    let imported = with_attributes(two.clone(), &entries);
+    let (plan, warnings) = run_plan(&imported, &two);
     assert!(plan.get("measured").is_null() && plan.get("source_addresses").is_null() && warnings.is_empty());
     assert_eq!(timing_of(&plan), [Some(150), Some(1500)]);
 }

@@ -4,52 +4,55 @@ use crate::core::membership::health::{FsyncStats, slow_fsync_ms};
 
 /// The steps of a round trip between 1 and 10 ms, about a quarter apart, and so on for longer ones. Each has an exact binary form: Terraform compares the
 /// number that it got with the one that it reads from its state.
-const STEPS: [f64; 10] = [1.0, 1.25, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0];
+const ROUND_TRIP_STEPS_MS: [f64; 10] = [1.0, 1.25, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0];
 /// The steps of a disk, in ms: 10 is well, and from 100 on it is a problem.
-const DISK_STEPS: [f64; 5] = [10.0, 32.0, 100.0, 320.0, 1000.0];
+const FSYNC_STEPS_MS: [f64; 5] = [10.0, 32.0, 100.0, 320.0, 1000.0];
 /// A round trip that differs less from the measured one is still that one, in ms.
-const JITTER: f64 = 2.0;
+const JITTER_TOLERANCE_MS: f64 = 2.0;
 /// The steps of a clock, in ms. etcd itself warns from 1 s on.
-const CLOCK_STEP: i64 = 500;
+const CLOCK_STEP_MS: i64 = 500;
 
 /// A round trip in ms. One that is near what the preflight measured is shown as that: no step is so wide that nothing lies at its edge. `least` is the
 /// least of the last minutes: a busy server answers late, and the line is as it was.
-pub(super) fn round_trip(now: f64, least: Option<f64>, measured: Option<f64>) -> f64 {
-    let near = |ms: f64, measured: f64| (ms - measured).abs() <= (measured / 2.0).max(JITTER);
+pub(super) fn stable_round_trip_ms(now: f64, least: Option<f64>, measured: Option<f64>) -> f64 {
+    let near = |ms: f64, measured: f64| (ms - measured).abs() <= (measured / 2.0).max(JITTER_TOLERANCE_MS);
     let same = |measured: &f64| near(now, *measured) || least.is_some_and(|least| near(least, *measured));
-    to_step(measured.filter(same).unwrap_or(now))
+    round_to_step(measured.filter(same).unwrap_or(now))
 }
 
 /// To the nearest step, 1 ms at least.
-fn to_step(ms: f64) -> f64 {
+fn round_to_step(ms: f64) -> f64 {
     if !ms.is_finite() || ms <= 1.0 {
         return 1.0;
     }
     let decade = 10_f64.powf(ms.log10().floor());
-    let steps = STEPS.iter().map(|step| step * decade).chain([10.0 * decade]);
-    nearest(ms, steps).unwrap_or(ms)
+    let steps = ROUND_TRIP_STEPS_MS
+        .iter()
+        .map(|step| step * decade)
+        .chain([10.0 * decade]);
+    nearest_step(ms, steps).unwrap_or(ms)
 }
 
-fn nearest(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
+fn nearest_step(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
     let distance = |step: &f64| (step / ms).ln().abs();
     steps.min_by(|one, other| distance(one).total_cmp(&distance(other)))
 }
 
 /// A synchronous write in ms: as it is now if that is a problem, else the mean since the member started.
-pub(super) fn disk(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
+pub(super) fn stable_fsync_ms(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
     let mean = since_start.map(|(_, mean, _)| mean);
     let ms = slow_fsync_ms(now).or(mean)?;
-    nearest(ms.max(DISK_STEPS[0]), DISK_STEPS.into_iter())
+    nearest_step(ms.max(FSYNC_STEPS_MS[0]), FSYNC_STEPS_MS.into_iter())
 }
 
 /// How clocks differ, towards 0: less than a step is none.
-pub(super) fn clock(ms: i64) -> i64 {
-    ms / CLOCK_STEP * CLOCK_STEP
+pub(super) fn round_clock_offset(ms: i64) -> i64 {
+    ms / CLOCK_STEP_MS * CLOCK_STEP_MS
 }
 
 /// How much of that may be wrong.
-pub(super) fn uncertainty(ms: i64) -> i64 {
-    ms.saturating_add(CLOCK_STEP - 1) / CLOCK_STEP * CLOCK_STEP
+pub(super) fn round_up_uncertainty(ms: i64) -> i64 {
+    ms.saturating_add(CLOCK_STEP_MS - 1) / CLOCK_STEP_MS * CLOCK_STEP_MS
 }
 
 #[cfg(test)]
@@ -59,24 +62,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_a_quarter_apart() {
-        let shown = |ms| round_trip(ms, None, None);
+    fn measurements_are_rounded_to_steps() {
+        let shown = |ms| stable_round_trip_ms(ms, None, None);
         assert_eq!([53.0, 54.0].map(shown), [50.0, 50.0]);
         assert_eq!([0.2, 0.9, 1.1, 97.0, 151.0].map(shown), [1.0, 1.0, 1.0, 100.0, 150.0]);
         assert_eq!([3.2, 32.0, f64::NAN].map(shown), [3.0, 30.0, 1.0]);
-        assert_eq!([1, -99, 20_030, -20_030].map(clock), [0, 0, 20_000, -20_000]);
-        assert_eq!([0, 37, 41, 500, 501].map(uncertainty), [0, 500, 500, 500, 1000]);
+        assert_eq!(
+            [1, -99, 20_030, -20_030].map(round_clock_offset),
+            [0, 0, 20_000, -20_000]
+        );
+        assert_eq!(
+            [0, 37, 41, 500, 501].map(round_up_uncertainty),
+            [0, 500, 500, 500, 1000]
+        );
     }
 
     #[test]
-    fn a_busy_server_does_not_make_the_line_longer() {
-        let shown = |least| round_trip(98.0, Some(least), Some(54.0)).to_bits();
+    fn a_busy_server_does_not_raise_the_round_trip() {
+        let shown = |least| stable_round_trip_ms(98.0, Some(least), Some(54.0)).to_bits();
         assert_eq!(shown(54.2), 50_f64.to_bits());
         assert_eq!(shown(97.0), 100_f64.to_bits(), "it is longer for minutes");
     }
 
     #[test]
-    fn a_disk_is_as_it_mostly_is_until_it_is_a_problem() {
+    fn fsync_time_is_the_mean_unless_the_disk_is_slow() {
         let all = |mean_ms, slow_count| {
             Some(FsyncStats {
                 count: 10,
@@ -84,16 +93,16 @@ mod tests {
                 slow_count,
             })
         };
-        assert_eq!(disk(all(40.0, 1), Some((1000, 2.0, 1))), Some(10.0));
-        assert_eq!(disk(all(400.0, 9), Some((1000, 2.0, 1))), Some(320.0));
-        assert_eq!(disk(None, None), None);
+        assert_eq!(stable_fsync_ms(all(40.0, 1), Some((1000, 2.0, 1))), Some(10.0));
+        assert_eq!(stable_fsync_ms(all(400.0, 9), Some((1000, 2.0, 1))), Some(320.0));
+        assert_eq!(stable_fsync_ms(None, None), None);
     }
 
     proptest! {
         /// At the edge of a step too.
         #[test]
-        fn a_line_that_is_as_it_was_measured_is_shown_the_same(measured in 0.05f64..900.0, first in 0.6f64..1.45, second in 0.6f64..1.45) {
-            let shown = |jitter: f64| round_trip(measured * jitter, None, Some(measured)).to_bits();
+        fn jitter_does_not_change_the_shown_round_trip(measured in 0.05f64..900.0, first in 0.6f64..1.45, second in 0.6f64..1.45) {
+            let shown = |jitter: f64| stable_round_trip_ms(measured * jitter, None, Some(measured)).to_bits();
             prop_assert_eq!(shown(first), shown(second));
         }
     }

@@ -20,7 +20,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
 
 /// A snapshot as `restored` has it.
-pub(super) fn value(facts: &SnapshotInfo) -> Value {
+pub(super) fn restored_value(facts: &SnapshotInfo) -> Value {
     object!(RESTORED {
         sha256: facts.sha256.as_str(),
         revision: facts.revision,
@@ -30,7 +30,7 @@ pub(super) fn value(facts: &SnapshotInfo) -> Value {
 
 /// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns the snapshot,
 /// and whether the cluster has to be replaced, since no server has data yet and it is to be founded from something else.
-pub(super) async fn refine(
+pub(super) async fn plan_restore(
     connections: &Connections,
     intent: RunIntent,
     prior: &Value,
@@ -61,7 +61,7 @@ async fn plan_for_new_cluster(
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
     if intent == RunIntent::Restore && !restore.is_unknown() && planned.get(CLUSTER.restore().bump_revision()).is_null()
     {
-        diagnostics.push(Warning::RestoreNotBumped.into());
+        diagnostics.push(Warning::RestoreRevisionNotBumped.into());
     }
     let model = from_value::<RestoreModel>(&restore).ok()?;
     if intent != RunIntent::Restore || !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) {
@@ -69,10 +69,10 @@ async fn plan_for_new_cluster(
     }
     let fetched = stores.fetch(&model.snapshot_file).await;
     let facts = fetched
-        .map_err(|why| diagnostics.push(unusable(&why.to_string())))
+        .map_err(|why| diagnostics.push(unusable_snapshot_error(&why.to_string())))
         .ok()?
         .snapshot_info;
-    planned.set(CLUSTER.restored(), value(&facts));
+    planned.set(CLUSTER.restored(), restored_value(&facts));
     Some(PlannedRestore {
         size_bytes: facts.size,
         min_minor_version: facts.min_minor_version(),
@@ -93,11 +93,11 @@ fn plan_for_existing_cluster(
     let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
     if prior.known(CLUSTER.founding()) == Some(BOOTSTRAPPED) {
         // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
-        let is_lost = intent == RunIntent::MayReplaceLostCluster;
-        let is_replaced = is_lost
+        let cluster_data_is_lost = intent == RunIntent::MayReplaceLostCluster;
+        let is_replaced = cluster_data_is_lost
             && (terraform_command::replaces_cluster() || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
         if before != after && !after.is_null() && !is_replaced {
-            diagnostics.push(Warning::NothingRestored { is_lost }.into());
+            diagnostics.push(Warning::NothingRestored { cluster_data_is_lost }.into());
         }
         return (None, false);
     }
@@ -126,7 +126,7 @@ fn plan_for_existing_cluster(
 }
 
 /// The revision at which a restored cluster began, as far as its state tells.
-pub(super) fn revision(state: &Value) -> Option<i64> {
+pub(super) fn initial_revision(state: &Value) -> Option<i64> {
     let bump = state.get(CLUSTER.restore().bump_revision()).as_i64();
     Some(
         state
@@ -136,7 +136,7 @@ pub(super) fn revision(state: &Value) -> Option<i64> {
 }
 
 /// Records the time of a founding without a snapshot.
-pub(super) fn complete(state: &mut Value) {
+pub(super) fn record_empty_bootstrap_time(state: &mut Value) {
     if state.get(CLUSTER.founded_empty_at()).is_unknown() {
         let now = clock::now()
             .replace_nanosecond(0)
@@ -148,7 +148,7 @@ pub(super) fn complete(state: &mut Value) {
 }
 
 /// Says why a snapshot can't be used.
-pub(super) fn unusable(why: &str) -> Diagnostic {
+pub(super) fn unusable_snapshot_error(why: &str) -> Diagnostic {
     let text = format!("{why}. This step changed nothing on any server.");
     let code: &'static str = ReconcileClusterError::SnapshotUnusable(why.to_owned()).into();
     Diagnostic::error("This snapshot can't be restored", text)

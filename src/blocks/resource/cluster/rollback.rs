@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::recovering::{self, Planned, Source};
+use super::recovery::{self, PlannedRecovery, RecoverySource};
 use super::refusals::ClusterRefusal;
-use super::restoring;
+use super::restore;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::rollback::RollbackBackend;
 use crate::backend::etcd::cluster::survivor::RecoveryBackend;
@@ -26,13 +26,13 @@ use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
 
 /// Adds the snapshot to the plan of a rollback, or says why `recovery.snapshot_file` has no effect.
-pub(super) async fn refine(
+pub(super) async fn plan_rollback(
     stores: &Stores,
     prior: &Value,
     planned: &mut Value,
 ) -> Result<Option<(PlannedRestore, Diagnostics)>, Diagnostic> {
     let (recovery, snapshot_file) = (CLUSTER.recovery(), CLUSTER.recovery().snapshot_file());
-    let (Some(cluster), Some(token)) = (prior.known(CLUSTER.name()), prior.known(CLUSTER.token())) else {
+    let (Some(cluster), Some(current_token)) = (prior.known(CLUSTER.name()), prior.known(CLUSTER.token())) else {
         return Ok(None);
     };
     if planned.get(recovery).is_unknown() || planned.get(snapshot_file).is_null() {
@@ -40,28 +40,36 @@ pub(super) async fn refine(
     }
     let consent = planned.known(recovery.accept_data_loss());
     match consent.map(|text| acknowledged_rollback_token(text, cluster)) {
-        Some(Some(named)) if named != token => return Err(Warning::RollbackInert { named, token }.into()),
+        Some(Some(acknowledged_token)) if acknowledged_token != current_token => {
+            return Err(Warning::RollbackHasNoEffect {
+                acknowledged_token,
+                current_token,
+            }
+            .into());
+        }
         Some(None) => {
-            let phrase = &rollback_acknowledgement(cluster, token);
-            return Err(ClusterRefusal::RollbackLossNotAccepted { phrase }.into());
+            let required_phrase = &rollback_acknowledgement(cluster, current_token);
+            return Err(ClusterRefusal::RollbackLossNotAccepted { required_phrase }.into());
         }
         _ => {}
     }
-    let (file, lost) = match recovering::pending_recovery(prior, planned) {
-        Some(Planned {
-            source: Source::Snapshot(file),
-            lost,
+    let (file, lost_servers) = match recovery::pending_recovery(prior, planned) {
+        Some(PlannedRecovery {
+            source: RecoverySource::Snapshot(file),
+            lost_servers,
             ..
-        }) if stores.can_fetch(&file) => (file, lost),
-        _ => return Err(ClusterRefusal::RollbackUnknown.into()),
+        }) if stores.can_fetch(&file) => (file, lost_servers),
+        _ => return Err(ClusterRefusal::RollbackValuesUnknown.into()),
     };
     let fetched = stores.fetch(&file).await;
-    let facts = fetched.map_err(|why| unusable(&why.to_string()))?.snapshot_info;
-    planned.set(CLUSTER.restored(), restoring::value(&facts));
+    let facts = fetched
+        .map_err(|why| unusable_snapshot_error(&why.to_string()))?
+        .snapshot_info;
+    planned.set(CLUSTER.restored(), restore::restored_value(&facts));
     let mut warnings = Diagnostics::from(Diagnostic::from(Warning::RollbackPlanned {
         cluster,
         file: &file,
-        time: describe_snapshot_time(cluster, &file),
+        time_phrase: describe_snapshot_time(cluster, &file),
         revision: facts.revision,
     }));
     let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
@@ -71,11 +79,11 @@ pub(super) async fn refine(
         || before.keys().cloned().collect(),
         |after| servers_with_new_ssh_route(&before, &after),
     );
-    let unseen: BTreeSet<&str> = lost.union(&moved).map(String::as_str).collect();
-    let needed = quorum(before.keys().chain(&lost).collect::<BTreeSet<_>>().len());
+    let unseen: BTreeSet<&str> = lost_servers.union(&moved).map(String::as_str).collect();
+    let needed = quorum(before.keys().chain(&lost_servers).collect::<BTreeSet<_>>().len());
     if unseen.len() >= needed {
-        let lost = (lost.len() >= needed).then(|| lost.iter().map(String::as_str).collect());
-        warnings.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+        let lost_servers = (lost_servers.len() >= needed).then(|| lost_servers.iter().map(String::as_str).collect());
+        warnings.push(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into());
     }
     let restore = PlannedRestore {
         size_bytes: facts.size,
@@ -108,24 +116,24 @@ fn describe_snapshot_time(cluster: &str, file: &str) -> String {
     )
 }
 
-fn unusable(why: &str) -> Diagnostic {
-    restoring::unusable(why).at(CLUSTER.recovery().snapshot_file())
+fn unusable_snapshot_error(why: &str) -> Diagnostic {
+    restore::unusable_snapshot_error(why).at(CLUSTER.recovery().snapshot_file())
 }
 
 /// The cluster that a rollback makes.
-pub(super) struct Target<'a> {
+pub(super) struct NewCluster<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// A revision that the old cluster has had, by its state.
-    pub known_revision: i64,
+    pub old_cluster_revision: i64,
 }
 
 /// Gives up the old cluster, and begins the new one from `file`. Safe to repeat.
-pub(super) async fn run(
+pub(super) async fn run_rollback(
     old: &RecoveryBackend<'_>,
-    planned: &Planned,
+    planned: &PlannedRecovery,
     file: &str,
-    target: &Target<'_>,
+    target: &NewCluster<'_>,
 ) -> (Option<RollbackRecord>, Diagnostics) {
     let sha256 = target
         .cluster
@@ -137,10 +145,10 @@ pub(super) async fn run(
         Ok(_) => {
             return (
                 None,
-                unusable(&format!("{file} has changed since the plan. Plan again")).into(),
+                unusable_snapshot_error(&format!("{file} has changed since the plan. Plan again")).into(),
             );
         }
-        Err(why) => return (None, unusable(&why.to_string()).into()),
+        Err(why) => return (None, unusable_snapshot_error(&why.to_string()).into()),
     };
     let mut old_machines = old.prior_cluster.servers.clone();
     let moved = servers_with_new_ssh_route(&old_machines, &target.cluster.servers);
@@ -158,18 +166,18 @@ pub(super) async fn run(
         snapshot: &snapshot,
     };
     let rollback = RollbackRequest {
-        old_token: planned.before.clone(),
-        new_token: planned.after.clone(),
-        lost_servers: planned.lost.clone(),
+        old_token: planned.old_token.clone(),
+        new_token: planned.new_token.clone(),
+        lost_servers: planned.lost_servers.clone(),
         snapshot: SnapshotInfo {
             sha256: snapshot.snapshot_info.sha256.clone(),
             size_bytes: snapshot.snapshot_info.size,
             revision: snapshot.snapshot_info.revision,
             min_minor_version: snapshot.snapshot_info.min_minor_version(),
         },
-        revision_in_state: target.known_revision,
+        revision_in_state: target.old_cluster_revision,
     };
     let outcome = roll_back(&backend, &rollback).await;
-    let diagnostics = recovering::diagnostics(&backend.recovery, planned, outcome.as_ref().err());
+    let diagnostics = recovery::outcome_diagnostics(&backend.recovery, planned, outcome.as_ref().err());
     (outcome.ok(), diagnostics)
 }

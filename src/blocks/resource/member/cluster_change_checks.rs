@@ -3,13 +3,13 @@
 use std::cmp::Ordering;
 
 use super::warnings::Warning;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, READ, decoded};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, READ_TIMEOUT, decode_member};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
 use crate::backend::etcd::member::versions::version_report;
 use crate::blocks::ownership::ordering::{
     refuse_join_during_change, refuse_swap_with_restart, too_few_stay_to_restart,
 };
-use crate::blocks::snapshot::planned::planned_restore;
+use crate::blocks::snapshot::planned_restore::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, can_join_without_restart};
@@ -21,7 +21,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+pub(super) async fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let found = [
         check_restart_and_join_order(connections, prior, planned).await,
         no_compaction_warning(connections, prior, planned),
@@ -79,11 +79,11 @@ async fn query_remaining_members(
 ) -> Option<Vec<MemberVersionReport>> {
     let DecodedMember {
         mut member, topology, ..
-    } = decoded(prior).ok()?;
+    } = decode_member(prior).ok()?;
     let servers = planned.get(MEMBER.cluster().servers());
     member.cluster.servers.retain(|name, _| !servers.entry(name).is_null());
     let staying: Vec<String> = member.cluster.servers.keys().cloned().collect();
-    let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, READ)
+    let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, READ_TIMEOUT)
         .await
         .ok()?;
     let answers = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
@@ -111,5 +111,5 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
 fn rollback_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.is_rollback;
-    (rolls_back && !can_bump_revision(&version)).then(|| Warning::RollbackNotBumped { version }.into())
+    (rolls_back && !can_bump_revision(&version)).then(|| Warning::RollbackRevisionNotBumped { version }.into())
 }

@@ -12,7 +12,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Compares with the state before: the addresses that the member dialled, and the servers.
-pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> AddressChanges {
+pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, prior: &Value) -> AddressChanges {
     let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
     let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
     let changed = |server: &str, name: Field<String>, now: Option<&str>| {
@@ -35,13 +35,13 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
         .collect();
     let mut moved_peers = peer_endpoints(&member.server, topology);
     moved_peers.retain(|name, _| {
-        let host = |all: &BTreeMap<&str, &str>| Some(place(all.get(name.as_str())?)?.0.to_owned());
+        let host = |all: &BTreeMap<&str, &str>| Some(host_and_port(all.get(name.as_str())?)?.0.to_owned());
         // Behind a NAT whose address is the same as before, the machine that it leads to may be at another one. A port that changes is
         // no move: etcd learns of it by the member list.
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
     let previous_peer_ports = before.iter().filter_map(|(name, url)| {
-        let (server, port) = (member.cluster.servers.get(*name)?, place(url)?.1);
+        let (server, port) = (member.cluster.servers.get(*name)?, host_and_port(url)?.1);
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
     let previous_peer_ports: BTreeMap<String, u16> = previous_peer_ports.collect();
@@ -51,13 +51,14 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
     AddressChanges {
         moved_peers,
         own_address_changed,
-        listed_peer_url_may_differ: previous_peer_ports.contains_key(&member.server) || drift::lists_another_url(prior),
+        listed_peer_url_may_differ: previous_peer_ports.contains_key(&member.server)
+            || drift::has_peer_url_mismatch(prior),
         previous_peer_ports,
     }
 }
 
 /// Host and port of a URL of `initial-cluster`.
-fn place(url: &str) -> Option<(&str, u16)> {
+fn host_and_port(url: &str) -> Option<(&str, u16)> {
     let (host, port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }
@@ -81,7 +82,7 @@ mod tests {
         }
     }
 
-    fn member(public: &str) -> MemberModel {
+    fn member_with_public_address(public: &str) -> MemberModel {
         let server = |name: &str, private: &str, public: &str| {
             serde_json::json!({
                 "name": name, "network": "a", "private_address": private, "public_address": public,
@@ -119,7 +120,11 @@ mod tests {
             let servers = Value::object([("servers", Value::object([("a1", own)]))]);
             Value::object([("cluster", servers), ("initial_cluster", before.into())])
         };
-        let found = moved(&member("203.0.113.1"), &topology, &prior("203.0.113.1"));
+        let found = detect_address_changes(
+            &member_with_public_address("203.0.113.1"),
+            &topology,
+            &prior("203.0.113.1"),
+        );
         let expected = BTreeMap::from([(
             "b1".to_owned(),
             std::net::SocketAddr::from(([203, 0, 113, 9], 2380)).into(),
@@ -129,9 +134,16 @@ mod tests {
             "not a1 itself, not a2 that stayed, not c1 that is new"
         );
         assert!(!found.own_address_changed);
-        assert!(moved(&member("203.0.113.1"), &topology, &prior("203.0.113.8")).own_address_changed);
         assert!(
-            moved(&member("203.0.113.1"), &topology, &Value::Null).is_empty(),
+            detect_address_changes(
+                &member_with_public_address("203.0.113.1"),
+                &topology,
+                &prior("203.0.113.8")
+            )
+            .own_address_changed
+        );
+        assert!(
+            detect_address_changes(&member_with_public_address("203.0.113.1"), &topology, &Value::Null).is_empty(),
             "a new member"
         );
     }

@@ -11,7 +11,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> PriorMember {
+pub(super) fn prior_member(prior: &Value, member_id: &MemberModel) -> PriorMember {
     // A cluster that was recovered is another one, with other IDs.
     if prior.known(MEMBER.cluster().token()) != Some(member_id.cluster.token()) {
         return PriorMember::default();
@@ -29,7 +29,7 @@ pub(super) fn previous(prior: &Value, member_id: &MemberModel) -> PriorMember {
     }
 }
 
-pub(super) fn unconfirmed(server: &str, accepted: Option<AcceptedData>) -> Diagnostics {
+pub(super) fn unconfirmed_data_warning(server: &str, accepted: Option<AcceptedData>) -> Diagnostics {
     let unconfirmed = accepted.filter(|accepted| accepted.may_be_stale);
     let warning = |AcceptedData { revision, .. }| Diagnostic::from(Warning::MemberDataUnconfirmed { server, revision });
     unconfirmed.map(warning).into_iter().collect()
