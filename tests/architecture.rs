@@ -34,12 +34,12 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The folders of `blocks` that have one file or folder for each block.
-const KINDS: [&str; 6] = ["resource", "data_source", "action", "ephemeral", "list", "function"];
+const BLOCK_KIND_DIRS: [&str; 6] = ["resource", "data_source", "action", "ephemeral", "list", "function"];
 
-fn sources(path: &Path, found: &mut Vec<PathBuf>) {
+fn collect_rust_files(path: &Path, found: &mut Vec<PathBuf>) {
     if path.is_dir() {
         for entry in std::fs::read_dir(path).unwrap() {
-            sources(&entry.unwrap().path(), found);
+            collect_rust_files(&entry.unwrap().path(), found);
         }
     } else if path.extension().is_some_and(|e| e == "rs") {
         found.push(path.to_owned());
@@ -47,7 +47,7 @@ fn sources(path: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// The names that directly follow `crate::` in code, in a group (`crate::{a::B, c}`) too.
-fn used(code: &str) -> BTreeSet<String> {
+fn used_layers(code: &str) -> BTreeSet<String> {
     let code: String = code
         .lines()
         .map(|line| line.split("//").next().unwrap_or_default())
@@ -91,12 +91,12 @@ fn layers_use_only_what_they_may() {
         let mut files = Vec::new();
         for place in [src.join(room), src.join(format!("{room}.rs"))] {
             if place.exists() {
-                sources(&place, &mut files);
+                collect_rust_files(&place, &mut files);
             }
         }
         assert!(!files.is_empty(), "the room {room} has no source");
         for file in files {
-            for name in used(&std::fs::read_to_string(&file).unwrap()) {
+            for name in used_layers(&std::fs::read_to_string(&file).unwrap()) {
                 let other_room = LAYERS.iter().any(|(r, _)| *r == name) && name != *room;
                 if other_room && !allowed.contains(&name.as_str()) {
                     wrong.push(format!("{}: {room} must not use {name}", file.display()));
@@ -111,12 +111,12 @@ fn layers_use_only_what_they_may() {
 fn no_block_uses_the_code_or_the_scripts_of_another() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("blocks/resource/tests.rs"));
     files.retain(|file| *file != src.join("tests.rs"));
     let mut wrong = Vec::new();
     let src = src.join("blocks");
-    for room in KINDS.into_iter().filter(|kind| *kind != "function") {
+    for room in BLOCK_KIND_DIRS.into_iter().filter(|kind| *kind != "function") {
         for entry in std::fs::read_dir(src.join(room)).unwrap() {
             let block = entry.unwrap().path().with_extension("");
             let name = block.file_name().unwrap().to_string_lossy();
@@ -154,7 +154,11 @@ fn no_block_has_a_script() {
         files.iter().any(|file| file.starts_with("backend/")),
         "the test sees no script"
     );
-    files.retain(|file| KINDS.iter().any(|kind| file.starts_with(&format!("blocks/{kind}/"))));
+    files.retain(|file| {
+        BLOCK_KIND_DIRS
+            .iter()
+            .any(|kind| file.starts_with(&format!("blocks/{kind}/")))
+    });
     assert!(files.is_empty(), "move the script to `backend`: {files:#?}");
 }
 
@@ -172,16 +176,16 @@ fn every_layer_has_a_dependency_rule() {
 #[test]
 fn every_form_of_import_is_detected() {
     let code = "use crate::topology::Server; // crate::resource\nuse crate::{etcd::{config, unit}, host};\nfn f() { crate::plugin::run() }";
-    let names = used(code);
+    let names = used_layers(code);
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(names, ["etcd", "host", "plugin", "topology"]);
 }
 
 #[test]
-fn only_the_transport_knows_its_library() {
+fn only_the_transport_uses_the_ssh_library() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     files.retain(|file| !file.starts_with(src.join("host/ssh/libssh2")));
     files.retain(|file| {
         std::fs::read_to_string(file)
@@ -193,7 +197,7 @@ fn only_the_transport_knows_its_library() {
 }
 
 /// The code of a file without its tests and without white space.
-fn product(file: &Path) -> String {
+fn compact_product_code(file: &Path) -> String {
     if file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs") {
         return String::new();
     }
@@ -207,10 +211,10 @@ fn product(file: &Path) -> String {
 fn only_the_init_module_writes_unit_files() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     let writes_unit = |file: &PathBuf| {
         // `&[Service]` is a slice.
-        let code = product(file).replace("&[", "");
+        let code = compact_product_code(file).replace("&[", "");
         let sections = [
             "[Unit]",
             "[Service]",
@@ -231,7 +235,7 @@ fn only_the_init_module_writes_unit_files() {
 }
 
 /// The ways to name an attribute by a string. The compiler refuses a string in `Value::get` and `Value::set`.
-const NAMES_BY_STRING: &[&str] = &[
+const ATTRIBUTE_STRING_PATTERNS: &[&str] = &[
     "Attribute::",
     "Path::of",
     "Type::Object",
@@ -240,7 +244,7 @@ const NAMES_BY_STRING: &[&str] = &[
     ".set_entry(\"",
 ];
 
-fn names_by_string(code: &str) -> bool {
+fn names_attribute_by_string(code: &str) -> bool {
     // Without an argument, `attribute` gives the schema of a field. The `entry` of Rust's maps takes an owned key.
     let code = code.replace(".attribute()", "");
     // Each preflight check declares its own switch.
@@ -251,7 +255,7 @@ fn names_by_string(code: &str) -> bool {
     };
     code.contains(".attribute(")
         || code.split(".entry(\"").skip(1).any(|rest| !owned(rest))
-        || NAMES_BY_STRING.iter().any(|way| code.contains(way))
+        || ATTRIBUTE_STRING_PATTERNS.iter().any(|way| code.contains(way))
 }
 
 #[test]
@@ -259,16 +263,19 @@ fn only_declarations_name_attributes() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = vec![src.join("provider.rs")];
     for (room, _) in LAYERS.iter().filter(|(_, used)| used.contains(&"plugin")) {
-        sources(&src.join(room), &mut files);
+        collect_rust_files(&src.join(room), &mut files);
     }
-    files.retain(|file| names_by_string(&product(file)));
+    files.retain(|file| names_attribute_by_string(&compact_product_code(file)));
     assert!(files.is_empty(), "use `attributes!` and its fields: {files:#?}");
     let wrong = ["state.entry(\"id\")", "at.attribute(name)", "Path::of(\"id\")"];
-    assert!(wrong.into_iter().all(names_by_string), "the test sees no string");
+    assert!(
+        wrong.into_iter().all(names_attribute_by_string),
+        "the test sees no string"
+    );
 }
 
 /// Patterns of code that reads the product's own messages, which is forbidden. Without white space, as lines may break anywhere.
-const READS_SENTENCES: &[&str] = &[
+const MESSAGE_PARSING_PATTERNS: &[&str] = &[
     ".to_string().contains(",
     ".to_string().starts_with(",
     ".to_string().ends_with(",
@@ -283,18 +290,21 @@ const READS_SENTENCES: &[&str] = &[
 /// Errors, findings and drift are values. One place renders each of them, and the only text that is read again is the code in the attribute
 /// `drift`.
 #[test]
-fn no_decision_reads_a_sentence() {
+fn no_decision_parses_a_message() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     let mut wrong = Vec::new();
     for file in files {
-        let code = product(&file);
+        let code = compact_product_code(&file);
         let drift = !file
             .with_extension("")
             .starts_with(src.join("blocks/resource/member/drift"))
             && code.contains("(MEMBER.drift())");
-        let found = READS_SENTENCES.iter().filter(|one| code.contains(**one)).copied();
+        let found = MESSAGE_PARSING_PATTERNS
+            .iter()
+            .filter(|one| code.contains(**one))
+            .copied();
         let found = found.chain(drift.then_some("MEMBER.drift()")).collect::<Vec<_>>();
         if !found.is_empty() {
             wrong.push(format!("{}: {}", file.display(), found.join(", ")));
@@ -305,7 +315,7 @@ fn no_decision_reads_a_sentence() {
 
 /// The lines of a file without its tests and comments.
 fn product_code(file: &Path) -> String {
-    if product(file).is_empty() {
+    if compact_product_code(file).is_empty() {
         return String::new();
     }
     let text = std::fs::read_to_string(file).unwrap();
@@ -318,7 +328,7 @@ fn product_code(file: &Path) -> String {
 fn files_with(has: impl Fn(&str) -> bool) -> Vec<String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     files.retain(|file| has(&product_code(file)));
     files.sort();
     let name = |file: &PathBuf| file.strip_prefix(&src).unwrap().to_string_lossy().replace('\\', "/");
@@ -366,7 +376,7 @@ fn decisions_and_loops_do_not_differ_between_runs() {
     let differs = |code: &str| {
         let unpaused = ["std::time::Instant", "std::time::SystemTime", "std::thread"];
         let dense: String = code.split_whitespace().collect();
-        paths(code).iter().any(|path| unpaused.iter().any(|one| path.starts_with(one)))
+        qualified_paths(code).iter().any(|path| unpaused.iter().any(|one| path.starts_with(one)))
             || code.contains("HashMap")
             || code.contains("HashSet")
             // Without `biased`, tokio picks a branch at random.
@@ -384,9 +394,9 @@ fn decisions_and_loops_do_not_differ_between_runs() {
 fn warnings_are_rendered_in_their_own_files() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     files.retain(|file| {
-        let code = product(file);
+        let code = compact_product_code(file);
         let ways = [
             "Diagnostic::warning(",
             ".into_warning(",
@@ -431,7 +441,7 @@ fn refusals_have_a_code() {
 }
 
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.
-fn paths(code: &str) -> Vec<String> {
+fn qualified_paths(code: &str) -> Vec<String> {
     let (mut found, mut groups, mut word) = (Vec::new(), Vec::<String>::new(), String::new());
     let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
     for letter in lines.flat_map(|line| line.chars().chain(['\n'])) {
@@ -456,10 +466,10 @@ fn paths(code: &str) -> Vec<String> {
 type Imports = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 /// The product's code, by the module's path from `src`.
-fn modules() -> BTreeMap<PathBuf, String> {
+fn code_by_module() -> BTreeMap<PathBuf, String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    sources(&src, &mut files);
+    collect_rust_files(&src, &mut files);
     let modules = files.iter().map(|file| {
         let mut module = file.strip_prefix(&src).unwrap().with_extension("");
         if module.ends_with("mod") {
@@ -473,7 +483,7 @@ fn modules() -> BTreeMap<PathBuf, String> {
     code
 }
 
-fn imports(code: &BTreeMap<PathBuf, String>) -> Imports {
+fn import_graph(code: &BTreeMap<PathBuf, String>) -> Imports {
     let resolve = |from: &Path, path: &str| {
         let mut at = from.to_owned();
         for part in path.split("::") {
@@ -489,7 +499,10 @@ fn imports(code: &BTreeMap<PathBuf, String>) -> Imports {
     let of_module = |(from, text): (&PathBuf, &String)| {
         (
             from.clone(),
-            paths(text).iter().filter_map(|path| resolve(from, path)).collect(),
+            qualified_paths(text)
+                .iter()
+                .filter_map(|path| resolve(from, path))
+                .collect(),
         )
     };
     code.iter().map(of_module).collect()
@@ -522,33 +535,36 @@ fn modules_in_cycles(mut imports: Imports) -> Imports {
 
 #[test]
 fn files_have_no_import_cycle() {
-    let mut code = modules();
-    assert_eq!(modules_in_cycles(imports(&code)), Imports::new());
+    let mut code = code_by_module();
+    assert_eq!(modules_in_cycles(import_graph(&code)), Imports::new());
     code.insert(
         "backend/etcd/member/model".into(),
         "use super::{file, observe::Look};".into(),
     );
-    assert!(!modules_in_cycles(imports(&code)).is_empty(), "the test sees no circle");
+    assert!(
+        !modules_in_cycles(import_graph(&code)).is_empty(),
+        "the test sees no circle"
+    );
 }
 
 #[test]
 fn the_parts_of_a_layer_have_no_import_cycle() {
-    let mut code = modules();
+    let mut code = code_by_module();
     assert_eq!(
-        modules_in_cycles(imports_between_parts(&imports(&code))),
+        modules_in_cycles(imports_between_parts(&import_graph(&code))),
         Imports::new()
     );
     code.insert("fleet/servers/new".into(), "use crate::fleet::members::sight;".into());
-    assert!(modules_in_cycles(imports(&code)).is_empty());
+    assert!(modules_in_cycles(import_graph(&code)).is_empty());
     assert!(
-        !modules_in_cycles(imports_between_parts(&imports(&code))).is_empty(),
+        !modules_in_cycles(imports_between_parts(&import_graph(&code))).is_empty(),
         "the test sees no circle"
     );
 }
 
 #[test]
 fn only_the_loops_use_another_part_of_the_core() {
-    let mut parts = imports_between_parts(&imports(&modules()));
+    let mut parts = imports_between_parts(&import_graph(&code_by_module()));
     parts.retain(|part, used| part.parent() == Some(Path::new("core")) && !used.is_empty());
     let loops = ("core/reconcile".into(), ["core/membership".into()].into());
     assert_eq!(parts, Imports::from([loops]));

@@ -12,19 +12,19 @@ use schema::type_label;
 use terraform_provider_etcd::plugin::block::Provider;
 use terraform_provider_etcd::provider;
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
 fn read(path: impl AsRef<Path>) -> String {
-    let path = root().join(path);
+    let path = repository_root().join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// All files below a folder that end so.
-fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
+fn files_with_suffix(folder: &str, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![root().join(folder)];
+    let mut folders = vec![repository_root().join(folder)];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
             let path = entry.unwrap().path();
@@ -71,7 +71,7 @@ fn every_environment_variable_is_on_the_providers_page() {
 }
 
 /// Where GitHub shows the repository's files.
-const FILES: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main/");
+const GITHUB_FILES_URL: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main/");
 
 /// For the people who work on the provider.
 const NOT_IN_THE_REGISTRY: [&str; 2] = ["docs/architecture.md", "docs/benchmarks.md"];
@@ -83,8 +83,8 @@ fn links_and_pictures_work_in_the_registry() {
     const REPOSITORY: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/");
     let raw = REPOSITORY.replace("//github.com/", "//raw.githubusercontent.com/");
     let mut wrong = Vec::new();
-    for page in files("docs", ".md") {
-        let name = page.strip_prefix(root()).unwrap().display().to_string();
+    for page in files_with_suffix("docs", ".md") {
+        let name = page.strip_prefix(repository_root()).unwrap().display().to_string();
         if NOT_IN_THE_REGISTRY.contains(&name.as_str()) {
             continue;
         }
@@ -103,7 +103,13 @@ fn links_and_pictures_work_in_the_registry() {
                 .find_map(|(place, branch)| link.strip_prefix(place)?.strip_prefix(branch));
             let file = link.split('#').next().unwrap_or_default();
             let fault = match ours {
-                Some(path) if !root().join(path.split('#').next().unwrap_or_default()).exists() => "leads to no file",
+                Some(path)
+                    if !repository_root()
+                        .join(path.split('#').next().unwrap_or_default())
+                        .exists() =>
+                {
+                    "leads to no file"
+                }
                 None if link.starts_with(REPOSITORY) || link.starts_with(&raw) => "is not on the branch main",
                 None if link.contains("://") => "",
                 None if picture => "is a picture with a relative path",
@@ -121,8 +127,8 @@ fn links_and_pictures_work_in_the_registry() {
 
 #[test]
 fn pages_of_the_registry_have_front_matter() {
-    for page in files("docs", ".md") {
-        let name = page.strip_prefix(root()).unwrap().display().to_string();
+    for page in files_with_suffix("docs", ".md") {
+        let name = page.strip_prefix(repository_root()).unwrap().display().to_string();
         if NOT_IN_THE_REGISTRY.contains(&name.as_str()) {
             continue;
         }
@@ -142,17 +148,17 @@ fn pages_of_the_registry_have_front_matter() {
 }
 
 #[test]
-fn links_between_files_lead_somewhere() {
-    let mut pages = files("docs", ".md");
-    pages.extend(files("examples", ".md"));
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+fn links_between_files_resolve() {
+    let mut pages = files_with_suffix("docs", ".md");
+    pages.extend(files_with_suffix("examples", ".md"));
+    pages.extend(["README.md", "CHANGELOG.md"].map(|name| repository_root().join(name)));
     let mut broken = Vec::new();
     for page in pages {
         let text = read(&page);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if let Some(path) = file.strip_prefix(FILES) {
-                root().join(path)
+            let target = if let Some(path) = file.strip_prefix(GITHUB_FILES_URL) {
+                repository_root().join(path)
             } else if file.contains("://") {
                 continue;
             } else if file.is_empty() {
@@ -274,16 +280,16 @@ fn the_readmes_of_modules_list_their_inputs_and_outputs() {
 }
 
 #[test]
-fn examples_are_balanced() {
-    for path in files("examples", ".tf") {
-        if let Err(problem) = balanced(&read(&path)) {
+fn examples_have_balanced_brackets() {
+    for path in files_with_suffix("examples", ".tf") {
+        if let Err(problem) = check_brackets_balanced(&read(&path)) {
             panic!("{}: {problem}", path.display());
         }
     }
 }
 
 #[test]
-fn the_readme_shows_balanced_configuration() {
+fn the_readmes_configuration_has_balanced_brackets() {
     let readme = read("README.md");
     let blocks: Vec<&str> = readme
         .split("```hcl\n")
@@ -292,12 +298,12 @@ fn the_readme_shows_balanced_configuration() {
         .collect();
     assert!(!blocks.is_empty());
     for block in blocks {
-        assert_eq!(balanced(block), Ok(()), "{block}");
+        assert_eq!(check_brackets_balanced(block), Ok(()), "{block}");
     }
 }
 
 /// Whether brackets and quotes match outside comments. Checking more would need a parser.
-fn balanced(text: &str) -> Result<(), String> {
+fn check_brackets_balanced(text: &str) -> Result<(), String> {
     let mut open = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let mut quoted = false;
@@ -332,7 +338,7 @@ fn balanced(text: &str) -> Result<(), String> {
 }
 
 #[test]
-fn the_guide_has_the_words_that_a_recovery_takes() {
+fn the_guide_has_the_consent_sentence_of_a_recovery() {
     let guide = read("docs/guides/disaster-recovery.md");
     let lost = ["b1", "c1"].map(str::to_owned).into();
     let words = terraform_provider_etcd::core::membership::consent::recovery_acknowledgement("main", "a1", &lost);

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long one input may take, on a busy machine too.
-const PATIENCE: Duration = Duration::from_secs(20);
+const INPUT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many changed inputs each target gets. `FUZZ_RUNS` takes their place.
-const RUNS: usize = 5000;
+const DEFAULT_RUNS: usize = 5000;
 
-fn folder(name: &str) -> PathBuf {
+fn fuzz_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz").join(name)
 }
 
-fn names(folder: &Path) -> Vec<PathBuf> {
+fn sorted_files(folder: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(folder)
         .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
         .map(|entry| entry.unwrap().path())
@@ -26,10 +26,10 @@ fn names(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Numbers that are the same in every run.
-struct Numbers(u64);
+struct DeterministicRng(u64);
 
-impl Numbers {
-    fn below(&mut self, end: usize) -> usize {
+impl DeterministicRng {
+    fn next_below(&mut self, end: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -37,23 +37,23 @@ impl Numbers {
     }
 
     /// A few changes: bytes of another value, cut out, doubled, or from another seed.
-    fn change(&mut self, input: &mut Vec<u8>, other: &[u8]) {
-        const BYTES: &[u8] = b"\0\xff\x7f\x80\xc0\xd4\xdd\xdf\n\r\t =:,-#&*!|>'\"[]{}<@09aZ";
-        for _ in 0..=self.below(6) {
-            let at = self.below(input.len() + 1);
-            let end = (at + 1 + self.below(64)).min(input.len());
-            match self.below(6) {
-                0 if at < input.len() => input[at] = BYTES[self.below(BYTES.len())],
-                1 if at < input.len() => input[at] ^= 1 << self.below(8),
-                2 => input.insert(at, BYTES[self.below(BYTES.len())]),
+    fn mutate(&mut self, input: &mut Vec<u8>, other: &[u8]) {
+        const INTERESTING_BYTES: &[u8] = b"\0\xff\x7f\x80\xc0\xd4\xdd\xdf\n\r\t =:,-#&*!|>'\"[]{}<@09aZ";
+        for _ in 0..=self.next_below(6) {
+            let at = self.next_below(input.len() + 1);
+            let end = (at + 1 + self.next_below(64)).min(input.len());
+            match self.next_below(6) {
+                0 if at < input.len() => input[at] = INTERESTING_BYTES[self.next_below(INTERESTING_BYTES.len())],
+                1 if at < input.len() => input[at] ^= 1 << self.next_below(8),
+                2 => input.insert(at, INTERESTING_BYTES[self.next_below(INTERESTING_BYTES.len())]),
                 3 => drop(input.drain(at.min(end)..end)),
                 4 => {
-                    let piece = input[at.min(end)..end].repeat(1 + self.below(20));
+                    let piece = input[at.min(end)..end].repeat(1 + self.next_below(20));
                     input.splice(at..at, piece);
                 }
                 _ => {
-                    let from = self.below(other.len());
-                    let to = (from + self.below(256)).min(other.len());
+                    let from = self.next_below(other.len());
+                    let to = (from + self.next_below(256)).min(other.len());
                     input.splice(at..at, other[from..to].iter().copied());
                 }
             }
@@ -61,14 +61,14 @@ impl Numbers {
     }
 }
 
-fn ran(name: &str, target: targets::Target, input: &[u8]) {
+fn run_target(name: &str, target: targets::Target, input: &[u8]) {
     let begun = Instant::now();
     if std::panic::catch_unwind(|| target(input)).is_err() {
         panic!("the target {name} panics at {:?}", String::from_utf8_lossy(input));
     }
     let took = begun.elapsed();
     assert!(
-        took < PATIENCE,
+        took < INPUT_TIMEOUT,
         "{name} takes {took:?} for {:?}",
         String::from_utf8_lossy(input)
     );
@@ -79,19 +79,19 @@ fn no_target_panics_or_takes_long() {
     let runs = std::env::var("FUZZ_RUNS")
         .ok()
         .and_then(|runs| runs.parse().ok())
-        .unwrap_or(RUNS);
+        .unwrap_or(DEFAULT_RUNS);
     for (name, target) in targets::TARGETS {
-        let paths = names(&folder("seeds").join(name));
+        let paths = sorted_files(&fuzz_dir("seeds").join(name));
         let seeds: Vec<Vec<u8>> = paths.iter().map(|path| std::fs::read(path).unwrap()).collect();
         assert!(!seeds.is_empty(), "{name} has no seeds");
-        ran(name, *target, &[]);
-        seeds.iter().for_each(|seed| ran(name, *target, seed));
-        let mut numbers = Numbers(0x5eed);
+        run_target(name, *target, &[]);
+        seeds.iter().for_each(|seed| run_target(name, *target, seed));
+        let mut numbers = DeterministicRng(0x5eed);
         for _ in 0..runs {
-            let mut input = seeds[numbers.below(seeds.len())].clone();
-            let other = numbers.below(seeds.len());
-            numbers.change(&mut input, &seeds[other]);
-            ran(name, *target, &input);
+            let mut input = seeds[numbers.next_below(seeds.len())].clone();
+            let other = numbers.next_below(seeds.len());
+            numbers.mutate(&mut input, &seeds[other]);
+            run_target(name, *target, &input);
         }
     }
 }
@@ -101,14 +101,23 @@ fn every_target_is_registered_with_cargo_fuzz() {
     let known: BTreeSet<String> = targets::TARGETS.iter().map(|(name, _)| (*name).to_owned()).collect();
     let stem = |path: &PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();
     assert_eq!(
-        names(&folder("fuzz_targets")).iter().map(stem).collect::<BTreeSet<_>>(),
+        sorted_files(&fuzz_dir("fuzz_targets"))
+            .iter()
+            .map(stem)
+            .collect::<BTreeSet<_>>(),
         known
     );
-    assert_eq!(names(&folder("seeds")).iter().map(stem).collect::<BTreeSet<_>>(), known);
-    let manifest = std::fs::read_to_string(folder("Cargo.toml")).unwrap();
+    assert_eq!(
+        sorted_files(&fuzz_dir("seeds"))
+            .iter()
+            .map(stem)
+            .collect::<BTreeSet<_>>(),
+        known
+    );
+    let manifest = std::fs::read_to_string(fuzz_dir("Cargo.toml")).unwrap();
     for name in &known {
         assert!(manifest.contains(&format!("\nname = \"{name}\"\n")), "{name}");
-        let target = std::fs::read_to_string(folder("fuzz_targets").join(format!("{name}.rs"))).unwrap();
+        let target = std::fs::read_to_string(fuzz_dir("fuzz_targets").join(format!("{name}.rs"))).unwrap();
         assert!(target.contains(&format!("targets::{name}(data)")), "{name}");
     }
 }

@@ -23,14 +23,14 @@ const AVOIDED: &[&str] = &[
 ];
 
 /// One line for each avoided word that `paragraph` has.
-fn faults(paragraph: &str, avoided: &[&str]) -> Vec<String> {
-    let words: Vec<String> = paragraph.split_whitespace().map(bare).collect();
+fn avoided_term_uses(paragraph: &str, avoided: &[&str]) -> Vec<String> {
+    let words: Vec<String> = paragraph.split_whitespace().map(normalize_token).collect();
     let text = format!(" {} ", words.join(" "));
     let used = avoided.iter().filter(|word| text.contains(&format!(" {word} ")));
     used.map(|word| format!("{word:?} in: {}", paragraph.trim())).collect()
 }
 
-fn bare(word: &str) -> String {
+fn normalize_token(word: &str) -> String {
     word.trim_matches(|c: char| !c.is_alphanumeric()).to_lowercase()
 }
 
@@ -93,7 +93,7 @@ fn without_links(text: &str) -> String {
 }
 
 /// The texts in a Rust file that are for people: strings of several words, without shell and units of systemd. A placeholder is one word.
-fn texts(source: &str) -> Vec<String> {
+fn user_facing_strings(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut all = Vec::new();
     let mut rest = source;
@@ -101,7 +101,7 @@ fn texts(source: &str) -> Vec<String> {
         let (before, from) = rest.split_at(at);
         if from.starts_with("//") {
             rest = from.split_once('\n').map_or("", |(_, rest)| rest);
-        } else if let Some(hashes) = raw(before).filter(|_| from.starts_with('"')) {
+        } else if let Some(hashes) = raw_string_hashes(before).filter(|_| from.starts_with('"')) {
             let end = format!("\"{}", "#".repeat(hashes));
             rest = from[1..].split_once(&end).map_or("", |(_, rest)| rest);
         } else if let Some(text) = from.strip_prefix('"') {
@@ -128,7 +128,7 @@ fn texts(source: &str) -> Vec<String> {
 }
 
 /// The doc comments of declared attributes. Terraform shows them to users.
-fn descriptions(source: &str) -> Vec<String> {
+fn attribute_descriptions(source: &str) -> Vec<String> {
     let declarations = source.split("\nattributes! {\n").skip(1);
     let lines = declarations.flat_map(|rest| rest.lines().take_while(|line| *line != "}"));
     let text: String = lines
@@ -138,7 +138,7 @@ fn descriptions(source: &str) -> Vec<String> {
 }
 
 /// How many hashes a raw string has whose quote comes next.
-fn raw(before: &str) -> Option<usize> {
+fn raw_string_hashes(before: &str) -> Option<usize> {
     let name = before.trim_end_matches('#');
     name.ends_with('r').then(|| before.len() - name.len()).filter(|_| {
         let letter = name.trim_end_matches('r').chars().next_back();
@@ -162,15 +162,15 @@ fn without_braces(text: &str) -> String {
     kept.collect()
 }
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
+fn collect_files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, ending, found);
+            collect_files(&path, ending, found);
         } else if path.to_string_lossy().ends_with(ending) {
             found.push(path);
         }
@@ -179,12 +179,17 @@ fn files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
 }
 
 fn faults_in_page(page: &str, avoided: &[&str]) -> Vec<String> {
-    paragraphs(page).iter().flat_map(|text| faults(text, avoided)).collect()
+    paragraphs(page)
+        .iter()
+        .flat_map(|text| avoided_term_uses(text, avoided))
+        .collect()
 }
 
 fn faults_in_texts(source: &str) -> Vec<String> {
-    let all = texts(source).into_iter().chain(descriptions(source));
-    all.flat_map(|text| faults(&text, AVOIDED)).collect()
+    let all = user_facing_strings(source)
+        .into_iter()
+        .chain(attribute_descriptions(source));
+    all.flat_map(|text| avoided_term_uses(&text, AVOIDED)).collect()
 }
 
 fn faults_in_comments(source: &str) -> Vec<String> {
@@ -200,7 +205,7 @@ fn faults_in_comments(source: &str) -> Vec<String> {
     faults_in_page(&page, &avoided)
 }
 
-fn assert_plain(paths: &[PathBuf], find: impl Fn(&str) -> Vec<String>) {
+fn assert_no_avoided_terms(paths: &[PathBuf], find: impl Fn(&str) -> Vec<String>) {
     let mut wrong = Vec::new();
     for path in paths {
         let found = find(&std::fs::read_to_string(path).unwrap());
@@ -214,33 +219,33 @@ fn assert_plain(paths: &[PathBuf], find: impl Fn(&str) -> Vec<String>) {
 }
 
 #[test]
-fn pages_are_plain() {
+fn pages_have_no_avoided_terms() {
     let mut pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
-        .map(|page| root().join(page))
+        .map(|page| repository_root().join(page))
         .to_vec();
-    files(&root().join("docs"), ".md", &mut pages);
-    files(&root().join("src"), ".md", &mut pages);
-    assert_plain(&pages, |page| faults_in_page(page, AVOIDED));
+    collect_files(&repository_root().join("docs"), ".md", &mut pages);
+    collect_files(&repository_root().join("src"), ".md", &mut pages);
+    assert_no_avoided_terms(&pages, |page| faults_in_page(page, AVOIDED));
 }
 
 #[test]
-fn texts_that_users_see_are_plain() {
+fn user_facing_texts_have_no_avoided_terms() {
     let mut sources = Vec::new();
-    files(&root().join("src"), ".rs", &mut sources);
+    collect_files(&repository_root().join("src"), ".rs", &mut sources);
     sources.retain(|source| {
-        let path = source.strip_prefix(root()).unwrap().to_string_lossy();
+        let path = source.strip_prefix(repository_root()).unwrap().to_string_lossy();
         !path.contains("/tests") && !path.ends_with("tests.rs")
     });
-    assert_plain(&sources, faults_in_texts);
+    assert_no_avoided_terms(&sources, faults_in_texts);
 }
 
 #[test]
-fn comments_are_plain() {
+fn comments_have_no_avoided_terms() {
     let mut sources = Vec::new();
-    files(&root().join("src"), ".rs", &mut sources);
-    files(&root().join("tests"), ".rs", &mut sources);
-    sources.retain(|source| !source.starts_with(root().join("tests/fuzz/target")));
-    assert_plain(&sources, faults_in_comments);
+    collect_files(&repository_root().join("src"), ".rs", &mut sources);
+    collect_files(&repository_root().join("tests"), ".rs", &mut sources);
+    sources.retain(|source| !source.starts_with(repository_root().join("tests/fuzz/target")));
+    assert_no_avoided_terms(&sources, faults_in_comments);
 }
 
 #[test]
@@ -259,5 +264,5 @@ fn avoided_words_are_found() {
 fn texts_of_the_program_are_found() {
     let source = "let c = '\"'; // \"a comment of four words\"\nf(\"one two \\\n  {three:?} four\\n\", r#\"raw text of some words\"#);\n\
         s(\"set -eu and so on\");\n#[cfg(test)]\nmod tests { f(\"five six seven eight\") }";
-    assert_eq!(texts(source), ["one two    X four\n\n"]);
+    assert_eq!(user_facing_strings(source), ["one two    X four\n\n"]);
 }

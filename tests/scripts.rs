@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 /// Each script's path below `src`, and its lines without comments; also those that Rust files hold.
-fn scripts() -> Vec<(String, Vec<String>)> {
-    fn find(folder: &Path, found: &mut Vec<PathBuf>) {
+fn scripts_in_src() -> Vec<(String, Vec<String>)> {
+    fn collect_source_files(folder: &Path, found: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                find(&path, found);
+                collect_source_files(&path, found);
             } else if path.extension().is_some_and(|kind| kind == "sh" || kind == "rs") {
                 found.push(path);
             }
@@ -16,7 +16,7 @@ fn scripts() -> Vec<(String, Vec<String>)> {
     }
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    find(&src, &mut files);
+    collect_source_files(&src, &mut files);
     let read = files.into_iter().map(|path| {
         let text = std::fs::read_to_string(&path).unwrap();
         let text = text.split("\nmod tests {").next().unwrap_or_default();
@@ -29,9 +29,9 @@ fn scripts() -> Vec<(String, Vec<String>)> {
 }
 
 /// Wants no line to be `wrong` but in these files, and wants those to have one.
-fn only_in(what: &str, allowed: &[&str], wrong: impl Fn(&str) -> bool) {
+fn assert_only_in(what: &str, allowed: &[&str], wrong: impl Fn(&str) -> bool) {
     let (mut found, mut there) = (Vec::new(), Vec::new());
-    for (name, lines) in scripts() {
+    for (name, lines) in scripts_in_src() {
         for line in lines.iter().filter(|line| wrong(line)) {
             if allowed.contains(&name.as_str()) {
                 there.push(name.clone());
@@ -78,7 +78,7 @@ fn scripts_print_results_only_through_the_output_helper() {
                 })
             })
     };
-    only_in(
+    assert_only_in(
         "an answer is printed without `tell`",
         // Their output goes into a file of root's, or is a line of another protocol.
         &[
@@ -91,7 +91,7 @@ fn scripts_print_results_only_through_the_output_helper() {
 
 #[test]
 fn root_never_runs_a_binary_for_its_version() {
-    only_in(
+    assert_only_in(
         "a program is run to say its version",
         // The last two ask only programs of the system.
         &["etcd/program.sh", "host/init.rs", "host/mounts.sh"],
@@ -100,7 +100,7 @@ fn root_never_runs_a_binary_for_its_version() {
                 && !line.contains('`')
         },
     );
-    only_in("a process's program is run or read", &["etcd/program.sh"], |line| {
+    assert_only_in("a process's program is run or read", &["etcd/program.sh"], |line| {
         line.contains("/exe\"") && !line.contains("readlink")
     });
 }
@@ -137,7 +137,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "/etc/runlevels",
         "/run/openrc",
     ];
-    only_in(
+    assert_only_in(
         "use host/init.rs, or host/init/manual_commands.rs for advice",
         &allowed,
         |line| marks.iter().any(|mark| line.contains(mark)),
@@ -148,7 +148,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
 #[test]
 fn unit_properties_are_reported_with_a_known_prefix() {
     let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "former."];
-    only_in("use a prefix of host/init/state.rs", &[], |line| {
+    assert_only_in("use a prefix of host/init/state.rs", &[], |line| {
         let keys = line.split("tell ").skip(1).filter_map(|rest| rest.split(' ').next());
         let mut keys = keys.filter(|key| ["State", "MainPID", "NRestarts"].iter().any(|end| key.ends_with(end)));
         let prefix = line
@@ -177,7 +177,7 @@ fn only_one_module_knows_the_hosts_file() {
         "into /etc/hosts",
         "is /etc/hosts",
     ];
-    let mut all = scripts();
+    let mut all = scripts_in_src();
     // The guard calls `edit_hosts`. It is a file on the servers, so each change of it is drift.
     all.retain(|(name, _)| !name.starts_with("host/hosts_file") && name != "etcd/unit/guard.sh");
     for (name, lines) in all {
@@ -192,18 +192,18 @@ fn only_one_module_knows_the_hosts_file() {
 /// The exception is a command for the user.
 #[test]
 fn settings_are_read_by_one_function() {
-    only_in("use host/init/units.sh", &["host/init/manual_commands.rs"], |line| {
+    assert_only_in("use host/init/units.sh", &["host/init/manual_commands.rs"], |line| {
         ["^ExecStart=", "^User=", "^OnCalendar=", "^Before="]
             .iter()
             .any(|key| line.contains(key))
     });
-    only_in("use etcd/config/value.sh", &[], |line| line.contains(": *//p"));
-    only_in("use read_data_dir", &["etcd/config/value.sh"], |line| {
+    assert_only_in("use etcd/config/value.sh", &[], |line| line.contains(": *//p"));
+    assert_only_in("use read_data_dir", &["etcd/config/value.sh"], |line| {
         line.contains("config_read data-dir") || line.contains("config_value data-dir")
     });
     // The supervisor of OpenRC is a file on the servers.
     let allowed = ["host/files.sh", "host/init/openrc/state.sh"];
-    only_in("use file_setting", &allowed, |line| {
+    assert_only_in("use file_setting", &allowed, |line| {
         line.contains("=//p") && line.contains("| head -n 1")
     });
 }
@@ -217,29 +217,29 @@ fn one_function_decides_whether_a_member_has_data() {
         "backend/etcd/member/old_api.sh",
         "etcd/foreign_member.rs",
     ];
-    only_in("use has_log", &allowed, |line| {
+    assert_only_in("use has_log", &allowed, |line| {
         line.contains("member/wal") || line.contains("*.wal")
     });
 }
 
 #[test]
 fn the_names_of_snapshots_have_one_grammar() {
-    only_in("use etcd/snapshot/name.sh", &["etcd/snapshot/name.sh"], |line| {
+    assert_only_in("use etcd/snapshot/name.sh", &["etcd/snapshot/name.sh"], |line| {
         line.contains("Z-r")
     });
 }
 
 #[test]
-fn locks_are_roots() {
-    only_in("a lock is taken", &["host/privilege.sh"], |line| {
+fn locks_are_taken_only_on_roots_files() {
+    assert_only_in("a lock is taken", &["host/privilege.sh"], |line| {
         line.contains("flock -") || line.contains("flock 9") || line.contains("flock \"")
     });
 }
 
 /// Without `-T`, `mv` moves the file into a folder, or a link to one, at the destination.
 #[test]
-fn files_are_renamed_and_not_moved_into_folders() {
-    only_in("mv without -T", &[], |line| {
+fn files_are_renamed_and_not_moved_into_directories() {
+    assert_only_in("mv without -T", &[], |line| {
         let moved = line.match_indices("mv ").filter(|(at, _)| {
             let before = line[..*at].chars().last();
             before.is_none_or(|c| !c.is_ascii_alphanumeric() && c != '_' && c != '`')
@@ -253,7 +253,7 @@ fn files_are_renamed_and_not_moved_into_folders() {
 /// A bare `sync` waits for every file system of the machine. The exception syncs the one that etcd's tool has written a tree of files to.
 #[test]
 fn one_file_knows_how_to_sync() {
-    only_in(
+    assert_only_in(
         "use host/disk.sh",
         &["host/disk.sh", "etcd/restore/restore_data.sh"],
         |line| {
@@ -273,8 +273,8 @@ fn changes_of_files_outlast_a_power_cut() {
             .any(|place| path.trim_start_matches(['\\', '"']).starts_with(place))
     };
     let after = |line: &str, command: &str| line.split(command).skip(1).any(is_kept);
-    only_in("use remove_files", &[], |line| after(line, "rm -f "));
-    only_in(
+    assert_only_in("use remove_files", &[], |line| after(line, "rm -f "));
+    assert_only_in(
         "use write_text or Script::write_file",
         // The guard writes `trusts` at each start. The other one only sets the time of a mark that is on the disk.
         &["backend/k3s/guard.sh", "backend/etcd/member/snapshot.sh"],
@@ -294,7 +294,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "core/membership/bootstrap/refusal.rs",
         "core/membership/nested_mount.rs",
     ];
-    for (name, lines) in scripts() {
+    for (name, lines) in scripts_in_src() {
         let Some(last) = lines
             .iter()
             .rposition(|line| line.contains("mv -T ") || line.contains("mv -fT "))
@@ -326,7 +326,7 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/manual_cleanup.rs",
         "backend/k3s/unit.rs",
     ];
-    only_in("rm -r", &others, |line| {
+    assert_only_in("rm -r", &others, |line| {
         line.contains("rm -r") || line.contains("rm -fr") || (line.contains("find ") && line.contains(" -delete"))
     });
 }
@@ -342,7 +342,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
         "backend/etcd/member/hand_over.sh",
         "backend/etcd/member/go_back.sh",
     ];
-    only_in("root works in the data directory", &others, |line| {
+    assert_only_in("root works in the data directory", &others, |line| {
         let touches = [
             "rm -rf", "mv ", "cat ", "chown ", "cp ", "<\"$data", ">\"$data", "head ", "sed -",
         ];
@@ -355,7 +355,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
 }
 
 /// Tests that cargo leaves out, with their modules. `tests/slow` finds rare cases by their mark, and `tests/upgrade` runs its own: both are left out.
-fn slow_trials() -> Vec<String> {
+fn tests_run_only_by_name() -> Vec<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance");
     let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let subjects = entries(folder).filter(|path| path.is_dir() && !path.ends_with("k3s"));
@@ -382,7 +382,7 @@ fn slow_trials() -> Vec<String> {
 }
 
 #[test]
-fn every_slow_trial_runs_at_night() {
+fn every_slow_trial_is_in_the_nightly_run() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     let (slow, nightly) = (read("tests/slow"), read(".github/workflows/nightly.yml"));
     let list = slow
@@ -402,7 +402,7 @@ fn every_slow_trial_runs_at_night() {
 
     let runs = slow.lines().filter_map(|line| line.split(" run ").nth(1));
     let words: Vec<&str> = runs.flat_map(|line| line.trim_end_matches(" ;;").split(' ')).collect();
-    let trials = slow_trials();
+    let trials = tests_run_only_by_name();
     assert!(trials.len() > 10, "{trials:?}");
     for trial in trials {
         assert!(

@@ -25,7 +25,7 @@ mod tests {
 
     /// A program that says that it is etcd, and who ran it, in a folder of root's. It sleeps where it is given nothing to say.
     fn install_fake_etcd(name: &str) -> Option<(RemoveDirOnDrop, PathBuf)> {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return None;
         }
         let folder = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));

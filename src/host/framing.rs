@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn scripts_run_one_after_the_other() {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         for shell in [vec!["dash"], vec!["bash"], vec!["busybox", "sh"]] {
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_long_script_is_compressed_where_the_machine_has_gzip() {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         let script = format!("{}echo \"${{#text}}\"", "text=$text.\n".repeat(2000));
@@ -319,7 +319,7 @@ mod tests {
     /// The shell must not take the rest of a script for the next one's header.
     #[test]
     fn a_frame_is_consumed_even_without_gzip() {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         let noise: String = (0..60_000_u64)
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_script_can_read_the_bytes_after_its_frame() {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         let frame = Frame::new(8);
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn half_a_script_never_runs() {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         let complete = Frame::new(9).encode("echo ran; echo ran; echo ran", ScriptStdin::Empty);

@@ -14,7 +14,7 @@ mod tests {
 
     /// Runs it in a mount namespace of its own, in each shell that is there.
     fn run_in_each_shell(text: &str) -> Vec<Output> {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return Vec::new();
         }
         let run = |shell: &[&str]| {

@@ -34,7 +34,7 @@ mod tests {
 
     impl RootOwnedDir {
         fn new(name: &str) -> Option<Self> {
-            if !etcd_lab::needs::root() {
+            if !etcd_lab::needs::root_privileges() {
                 return None;
             }
             let path = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn as_process_uses_the_process_user_but_never_root() {
         use std::os::unix::process::CommandExt as _;
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return;
         }
         for (uid, answer) in [(65534, "65534"), (0, "refused")] {

@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(seen, "");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         // Another user's, which root alone could open.
-        if etcd_lab::needs::root() {
+        if etcd_lab::needs::root_privileges() {
             fs::write(&partial, "").unwrap();
             std::os::unix::fs::chown(&partial, Some(65534), Some(65534)).unwrap();
             assert!(DraftFile::create_in_destination(&place, "main").is_err());

@@ -21,6 +21,6 @@ mod takeover;
 mod usage;
 
 /// The prefix of a test's lab. `ACCEPTANCE_PREFIX` keeps two runs apart that share a machine.
-fn prefix(test: &str) -> String {
+fn lab_prefix(test: &str) -> String {
     std::env::var("ACCEPTANCE_PREFIX").unwrap_or_default() + test
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-const NAME: &str = env!("CARGO_PKG_NAME");
+const PROVIDER_NAME: &str = env!("CARGO_PKG_NAME");
 
 /// The most memory that the provider which this Terraform runs has had so far, in MB.
 pub(crate) fn provider_memory_mb(terraform: u32) -> f64 {
@@ -16,7 +16,7 @@ pub(crate) fn provider_memory_mb(terraform: u32) -> f64 {
         .split_whitespace()
         .filter_map(|child| fs::read_to_string(format!("/proc/{child}/status")).ok())
         // The kernel keeps 15 bytes of a name.
-        .filter(|status| status.starts_with(&format!("Name:\t{}\n", &NAME[..15])))
+        .filter(|status| status.starts_with(&format!("Name:\t{}\n", &PROVIDER_NAME[..15])))
         .filter_map(|status| {
             let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
             line.split_whitespace().next()?.parse::<f64>().ok()

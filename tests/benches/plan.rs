@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use etcd_lab::{cache_folder, offline};
+use etcd_lab::{cache_dir, offline};
 use tempfile::TempDir;
 
-const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
+const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 
 /// Measures plans of many servers.
 #[derive(Parser)]
@@ -32,7 +32,7 @@ struct Arguments {
     #[arg(long, default_value = "1.15")]
     terraform: String,
     /// Another build of the provider; its file has to be named as this one's.
-    #[arg(long, default_value = PROVIDER)]
+    #[arg(long, default_value = PROVIDER_BINARY)]
     provider: PathBuf,
     /// Fail when the longest plan takes more than this many seconds.
     #[arg(long)]
@@ -44,28 +44,28 @@ struct Arguments {
 
 /// The configuration that is planned.
 #[derive(Clone, Copy)]
-enum Shape {
+enum ConfigShape {
     /// As many resources of Terraform's own: what a plan costs without any provider of ours.
-    Nothing,
+    TerraformDataOnly,
     /// Servers alone.
-    Servers,
+    ServersOnly,
     /// Servers, clusters of five of them, and their members.
     ClustersOfFive,
 }
 
-impl Shape {
+impl ConfigShape {
     fn title(self) -> &'static str {
         match self {
-            Self::Nothing => "terraform_data alone",
-            Self::Servers => "etcd_server alone",
+            Self::TerraformDataOnly => "terraform_data alone",
+            Self::ServersOnly => "etcd_server alone",
             Self::ClustersOfFive => "clusters of five with members",
         }
     }
 
     fn configuration(self, servers: usize) -> Result<String> {
         let mut text = match self {
-            Self::Nothing => String::new(),
-            Self::Servers | Self::ClustersOfFive => format!("{REQUIRED}provider \"etcd\" {{}}\n"),
+            Self::TerraformDataOnly => String::new(),
+            Self::ServersOnly | Self::ClustersOfFive => format!("{REQUIRED_PROVIDERS_HCL}provider \"etcd\" {{}}\n"),
         };
         for cluster in 0..servers / 5 {
             writeln!(
@@ -79,21 +79,22 @@ impl Shape {
     /// The module of one cluster's servers.
     fn module(self) -> String {
         match self {
-            Self::Nothing => format!("{NUMBER}{DATA}"),
-            Self::Servers => format!("{REQUIRED}{NUMBER}{SERVERS}"),
-            Self::ClustersOfFive => format!("{REQUIRED}{NUMBER}{SERVERS}{MEMBERS}"),
+            Self::TerraformDataOnly => format!("{NUMBER_VARIABLE_HCL}{TERRAFORM_DATA_HCL}"),
+            Self::ServersOnly => format!("{REQUIRED_PROVIDERS_HCL}{NUMBER_VARIABLE_HCL}{SERVERS_HCL}"),
+            Self::ClustersOfFive => format!("{REQUIRED_PROVIDERS_HCL}{NUMBER_VARIABLE_HCL}{SERVERS_HCL}{MEMBERS_HCL}"),
         }
     }
 }
 
-const REQUIRED: &str = "terraform {\n  required_providers {\n    etcd = { source = \"crossnet/etcd\" }\n  }\n}\n";
-const NUMBER: &str = "variable \"number\" {\n  type = number\n}\n";
-const DATA: &str = r#"resource "terraform_data" "this" {
+const REQUIRED_PROVIDERS_HCL: &str =
+    "terraform {\n  required_providers {\n    etcd = { source = \"crossnet/etcd\" }\n  }\n}\n";
+const NUMBER_VARIABLE_HCL: &str = "variable \"number\" {\n  type = number\n}\n";
+const TERRAFORM_DATA_HCL: &str = r#"resource "terraform_data" "this" {
   for_each = toset(["s1", "s2", "s3", "s4", "s5"])
   input    = "${each.key} of ${var.number}"
 }
 "#;
-const SERVERS: &str = r#"resource "etcd_server" "this" {
+const SERVERS_HCL: &str = r#"resource "etcd_server" "this" {
   for_each        = toset(["s1", "s2", "s3", "s4", "s5"])
   name            = each.key
   network         = "n${substr(each.key, 1, 1) % 3}"
@@ -103,7 +104,7 @@ const SERVERS: &str = r#"resource "etcd_server" "this" {
   ssh = { host = "127.1.${var.number}.${substr(each.key, 1, 1)}", port = 1 }
 }
 "#;
-const MEMBERS: &str = r#"resource "etcd_cluster" "this" {
+const MEMBERS_HCL: &str = r#"resource "etcd_cluster" "this" {
   name    = "c${var.number}"
   servers = etcd_server.this
 }
@@ -116,10 +117,10 @@ resource "etcd_member" "this" {
 "#;
 
 fn main() -> Result<()> {
-    offline::confine_if_permitted(compare)
+    offline::confine_if_permitted(run_benchmark)
 }
 
-fn compare() -> Result<()> {
+fn run_benchmark() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
     ensure!(
@@ -129,7 +130,7 @@ fn compare() -> Result<()> {
             .all(|servers| servers % 5 == 0 && *servers <= 1000),
         "--servers: multiples of five, up to 1000"
     );
-    let terraform = cache_folder()
+    let terraform = cache_dir()
         .join("terraform")
         .join(&arguments.terraform)
         .join("terraform");
@@ -138,7 +139,7 @@ fn compare() -> Result<()> {
         "there is no {}: run tests/setup",
         terraform.display()
     );
-    if cfg!(debug_assertions) && arguments.provider == Path::new(PROVIDER) {
+    if cfg!(debug_assertions) && arguments.provider == Path::new(PROVIDER_BINARY) {
         writeln!(io::stdout(), "UNOPTIMIZED BUILD")?;
     }
     writeln!(
@@ -152,12 +153,18 @@ fn compare() -> Result<()> {
         "provider MB"
     )?;
     let mut longest = 0.0_f64;
-    for shape in [Shape::Nothing, Shape::Servers, Shape::ClustersOfFive] {
+    for shape in [
+        ConfigShape::TerraformDataOnly,
+        ConfigShape::ServersOnly,
+        ConfigShape::ClustersOfFive,
+    ] {
         for servers in &arguments.servers {
-            let work = Work::new(&arguments.provider, terraform.clone(), shape, *servers)?;
-            let mut plans: Vec<Plan> = (0..arguments.rounds).map(|_| work.plan()).collect::<Result<_>>()?;
-            plans.sort_by_key(|plan| plan.took);
-            let seconds = |index: usize| plans[index].took.as_secs_f64();
+            let work = WorkDir::new(&arguments.provider, terraform.clone(), shape, *servers)?;
+            let mut plans: Vec<PlanCost> = (0..arguments.rounds)
+                .map(|_| work.measure_plan())
+                .collect::<Result<_>>()?;
+            plans.sort_by_key(|plan| plan.duration);
+            let seconds = |index: usize| plans[index].duration.as_secs_f64();
             let memory = plans.iter().map(|plan| plan.memory_mb).fold(0.0, f64::max);
             longest = longest.max(seconds(plans.len() / 2));
             writeln!(
@@ -177,34 +184,34 @@ fn compare() -> Result<()> {
 }
 
 /// The cost of one plan.
-struct Plan {
-    took: Duration,
+struct PlanCost {
+    duration: Duration,
     /// The most memory that the provider has had, in MB (10^6 bytes); 0 where there is no provider.
     memory_mb: f64,
 }
 
 /// A working directory for one configuration.
-struct Work {
+struct WorkDir {
     terraform: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Work {
-    fn new(provider: &Path, terraform: PathBuf, shape: Shape, servers: usize) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
+impl WorkDir {
+    fn new(provider: &Path, terraform: PathBuf, shape: ConfigShape, servers: usize) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
         let built = provider.canonicalize().context("the provider")?;
         let built = built.parent().context("the provider is in no folder")?;
         fs::write(
-            folder.path().join("terraformrc"),
+            dir.path().join("terraformrc"),
             format!(
                 "disable_checkpoint = true\nprovider_installation {{\n  dev_overrides {{\n    \"crossnet/etcd\" = {:?}\n  }}\n}}\n",
                 built.display().to_string()
             ),
         )?;
-        fs::create_dir_all(folder.path().join("work/cluster"))?;
-        fs::write(folder.path().join("work/main.tf"), shape.configuration(servers)?)?;
-        fs::write(folder.path().join("work/cluster/main.tf"), shape.module())?;
-        let work = Self { terraform, folder };
+        fs::create_dir_all(dir.path().join("work/cluster"))?;
+        fs::write(dir.path().join("work/main.tf"), shape.configuration(servers)?)?;
+        fs::write(dir.path().join("work/cluster/main.tf"), shape.module())?;
+        let work = Self { terraform, dir };
         let output = work.command(&["get", "-no-color"]).output()?;
         ensure!(
             output.status.success(),
@@ -218,16 +225,16 @@ impl Work {
         let mut command = Command::new(&self.terraform);
         command
             .args(arguments)
-            .current_dir(self.folder.path().join("work"))
-            .env("TF_CLI_CONFIG_FILE", self.folder.path().join("terraformrc"))
+            .current_dir(self.dir.path().join("work"))
+            .env("TF_CLI_CONFIG_FILE", self.dir.path().join("terraformrc"))
             .env("TF_IN_AUTOMATION", "1")
             .env_remove("TF_LOG")
             .stdin(Stdio::null());
         command
     }
 
-    fn plan(&self) -> Result<Plan> {
-        let log = fs::File::create(self.folder.path().join("log"))?;
+    fn measure_plan(&self) -> Result<PlanCost> {
+        let log = fs::File::create(self.dir.path().join("log"))?;
         let begun = Instant::now();
         let mut running = self
             .command(&["plan", "-input=false", "-no-color"])
@@ -243,12 +250,12 @@ impl Work {
             memory_mb = memory_mb.max(memory::provider_memory_mb(running.id()));
             std::thread::sleep(Duration::from_millis(10));
         };
-        let took = begun.elapsed();
+        let duration = begun.elapsed();
         ensure!(
             status.success(),
             "terraform plan: {}",
-            fs::read_to_string(self.folder.path().join("log"))?
+            fs::read_to_string(self.dir.path().join("log"))?
         );
-        Ok(Plan { took, memory_mb })
+        Ok(PlanCost { duration, memory_mb })
     }
 }

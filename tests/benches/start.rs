@@ -24,9 +24,9 @@ use tokio::process::Command;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
-const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
+const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 /// go-plugin's sign that Terraform is the one who starts it.
-const COOKIE: (&str, &str) = (
+const MAGIC_COOKIE: (&str, &str) = (
     "TF_PLUGIN_MAGIC_COOKIE",
     "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2",
 );
@@ -38,7 +38,7 @@ struct Arguments {
     #[arg(long, default_value_t = 20)]
     rounds: usize,
     /// Another provider to measure, such as one in Go.
-    #[arg(long, default_value = PROVIDER)]
+    #[arg(long, default_value = PROVIDER_BINARY)]
     provider: String,
     /// Fail when the median time is more than this many milliseconds.
     #[arg(long)]
@@ -60,11 +60,11 @@ async fn measure() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
     let client = Client::new()?;
-    client.start(&arguments.provider).await?;
+    client.measure_start(&arguments.provider).await?;
     let (mut times, mut most_memory) = (Vec::new(), 0.0_f64);
     for _ in 0..arguments.rounds {
-        let seen = client.start(&arguments.provider).await?;
-        times.push(seen.took.as_secs_f64() * 1000.0);
+        let seen = client.measure_start(&arguments.provider).await?;
+        times.push(seen.duration.as_secs_f64() * 1000.0);
         most_memory = most_memory.max(seen.memory_mb);
     }
     times.sort_by(f64::total_cmp);
@@ -91,7 +91,7 @@ async fn measure() -> Result<()> {
 
 /// The cost of one start.
 struct StartCost {
-    took: Duration,
+    duration: Duration,
     memory_mb: f64,
 }
 
@@ -116,11 +116,11 @@ impl Client {
     }
 
     /// Starts the provider, asks for its schema, and ends it.
-    async fn start(&self, provider: &str) -> Result<StartCost> {
+    async fn measure_start(&self, provider: &str) -> Result<StartCost> {
         let directory = tempfile::tempdir()?;
         let begun = Instant::now();
         let mut process = Command::new(provider)
-            .env(COOKIE.0, COOKIE.1)
+            .env(MAGIC_COOKIE.0, MAGIC_COOKIE.1)
             .env("PLUGIN_CLIENT_CERT", &self.pem)
             .env("PLUGIN_PROTOCOL_VERSIONS", "6")
             .env("PLUGIN_UNIX_SOCKET_DIR", directory.path())
@@ -155,11 +155,11 @@ impl Client {
             .get_provider_schema(get_provider_schema::Request {})
             .await
             .context("asking for the schema")?;
-        let took = begun.elapsed();
+        let duration = begun.elapsed();
         let id = process.id().context("the provider has ended")?;
         let memory_mb = memory_mb(id)?;
         process.kill().await?;
-        Ok(StartCost { took, memory_mb })
+        Ok(StartCost { duration, memory_mb })
     }
 
     fn connector(&self, server: CertificateDer<'static>) -> Result<TlsConnector> {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::{files, read, root};
+use super::{files_with_suffix, read, repository_root};
 
 /// Each file's text on one line, without the escapes and comment marks that could interrupt a citation.
-fn sources() -> Vec<(PathBuf, String)> {
-    let mut paths = vec![root().join("install")];
+fn flattened_sources() -> Vec<(PathBuf, String)> {
+    let mut paths = vec![repository_root().join("install")];
     for folder in ["src", "examples", "tests/acceptance"] {
         for ending in [".rs", ".sh", ".md", ".tf", ".yml"] {
-            paths.extend(files(folder, ending));
+            paths.extend(files_with_suffix(folder, ending));
         }
     }
     let flat = |path: PathBuf| {
@@ -36,9 +36,13 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
 #[test]
 fn cited_guides_and_headings_exist() {
     let titled = |page: String| (between(&page, "page_title: \"", "\"").unwrap().to_owned(), page);
-    let guides: BTreeMap<String, String> = files("docs/guides", ".md").iter().map(read).map(titled).collect();
+    let guides: BTreeMap<String, String> = files_with_suffix("docs/guides", ".md")
+        .iter()
+        .map(read)
+        .map(titled)
+        .collect();
     let (mut count, mut missing) = (0, Vec::new());
-    for (path, text) in sources() {
+    for (path, text) in flattened_sources() {
         for quote in ["\"", "'"] {
             for (at, _) in text.match_indices(&format!("he guide {quote}")) {
                 let title = between(&text[at..], quote, quote).unwrap_or_default();
@@ -60,11 +64,11 @@ fn cited_guides_and_headings_exist() {
 #[test]
 fn cited_paths_exist() {
     let (mut count, mut missing) = (0, Vec::new());
-    for (path, text) in sources() {
+    for (path, text) in flattened_sources() {
         for (at, _) in text.match_indices("docs/guides/") {
             let name = between(&text[at..], "docs/guides/", ".md").unwrap_or_default();
             count += 1;
-            if !root().join(format!("docs/guides/{name}.md")).exists() {
+            if !repository_root().join(format!("docs/guides/{name}.md")).exists() {
                 missing.push(format!("{}: {name}", path.display()));
             }
         }
@@ -76,7 +80,7 @@ fn cited_paths_exist() {
 #[test]
 fn the_sections_that_acceptance_tests_follow_exist() {
     let (mut count, mut missing) = (0, Vec::new());
-    for (path, text) in sources() {
+    for (path, text) in flattened_sources() {
         for call in text.split("Section::of_page(").skip(1) {
             let (page, rest) = call.split_once(',').unwrap();
             let constant = || between(&text, &format!("const {}: &str = \"", page.trim()), "\"");

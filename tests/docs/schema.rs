@@ -7,10 +7,10 @@ use terraform_provider_etcd::plugin::field::MAX_DEPTH;
 use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Type};
 use terraform_provider_etcd::provider;
 
-use super::{read, root};
+use super::{read, repository_root};
 
 /// Each attribute's section and label, by the path of its object ("" at the top) and its name.
-type Listing = BTreeMap<String, BTreeMap<String, (String, String)>>;
+type AttributeListing = BTreeMap<String, BTreeMap<String, (String, String)>>;
 
 pub(super) fn type_label(r#type: &Type) -> String {
     match r#type {
@@ -52,17 +52,17 @@ fn section(attribute: &Attribute) -> &'static str {
 }
 
 /// Where an object is described that several blocks take whole: the resource's page, and the object's path on it.
-fn home(page: &str, attribute: &Attribute) -> Option<(&'static str, &'static str)> {
+fn documenting_page(page: &str, attribute: &Attribute) -> Option<(&'static str, &'static str)> {
     let (home, path) = match attribute.name {
         "cluster" if page.contains("k3s") => ("resources/k3s_cluster.md", ""),
         "cluster" => ("resources/cluster.md", ""),
         "servers" => ("resources/cluster.md", "servers"),
         _ => return None,
     };
-    (nested(attribute).is_some() && page != format!("docs/{home}")).then_some((home, path))
+    (nested_attributes(attribute).is_some() && page != format!("docs/{home}")).then_some((home, path))
 }
 
-fn nested(attribute: &Attribute) -> Option<&[Attribute]> {
+fn nested_attributes(attribute: &Attribute) -> Option<&[Attribute]> {
     match &attribute.kind {
         AttributeKind::Plain(_) => None,
         AttributeKind::SingleNested(nested)
@@ -75,7 +75,7 @@ fn nested(attribute: &Attribute) -> Option<&[Attribute]> {
 fn link_to(page: &str, (home, path): (&str, &str)) -> String {
     let target = match home.strip_prefix("resources/") {
         Some(name) if page.starts_with("docs/resources/") => name.to_owned(),
-        _ => format!("{}docs/{home}", super::FILES),
+        _ => format!("{}docs/{home}", super::GITHUB_FILES_URL),
     };
     match path {
         "" => format!("(see [its attributes]({target}#schema))"),
@@ -86,25 +86,25 @@ fn link_to(page: &str, (home, path): (&str, &str)) -> String {
 /// Checks that the page `home` lists these attributes at `path`, with their types.
 fn assert_described_at(home: &str, path: &str, attributes: &[Attribute]) {
     let page = format!("docs/{home}");
-    let listing = documented(&read(&page));
+    let listing = list_documented_attributes(&read(&page));
     let bare = |label: &str| label.split(',').next().map(str::to_owned);
     for attribute in attributes {
         let listed = listing.get(path).and_then(|here| here.get(attribute.name));
         let found = listed.and_then(|(_, label)| bare(label));
         assert_eq!(found, bare(&label(attribute)), "{page}: {path}: {}", attribute.name);
         let below = format!("{path}.{}", attribute.name);
-        let (home, below) = self::home(&page, attribute).unwrap_or((home, below.trim_start_matches('.')));
-        assert_described_at(home, below, nested(attribute).unwrap_or_default());
+        let (home, below) = self::documenting_page(&page, attribute).unwrap_or((home, below.trim_start_matches('.')));
+        assert_described_at(home, below, nested_attributes(attribute).unwrap_or_default());
     }
 }
 
-/// Lists the attributes of the schema, without the content of objects that have their [`home`] on another page.
-fn list_schema_attributes(page: &str, path: &str, attributes: &[Attribute], listing: &mut Listing) {
+/// Lists the attributes of the schema, without the content of objects that have their [`documenting_page`] on another page.
+fn list_schema_attributes(page: &str, path: &str, attributes: &[Attribute], listing: &mut AttributeListing) {
     for attribute in attributes {
         let entry = (section(attribute).to_owned(), label(attribute));
         let here = listing.entry(path.to_owned()).or_default();
         here.insert(attribute.name.to_owned(), entry);
-        if let Some(nested) = nested(attribute).filter(|_| home(page, attribute).is_none()) {
+        if let Some(nested) = nested_attributes(attribute).filter(|_| documenting_page(page, attribute).is_none()) {
             let dot = if path.is_empty() { "" } else { "." };
             list_schema_attributes(page, &format!("{path}{dot}{}", attribute.name), nested, listing);
         }
@@ -112,8 +112,8 @@ fn list_schema_attributes(page: &str, path: &str, attributes: &[Attribute], list
 }
 
 /// Lists the attributes in the page's section "Schema".
-fn documented(page: &str) -> Listing {
-    let mut listing = Listing::new();
+fn list_documented_attributes(page: &str) -> AttributeListing {
+    let mut listing = AttributeListing::new();
     let Some((_, schema)) = page.split_once("\n## Schema\n") else {
         return listing;
     };
@@ -135,8 +135,8 @@ fn documented(page: &str) -> Listing {
     listing
 }
 
-fn differences(wanted: &Listing, documented: &Listing) -> Vec<String> {
-    let flat = |listing: &Listing| {
+fn differences(wanted: &AttributeListing, documented: &AttributeListing) -> Vec<String> {
+    let flat = |listing: &AttributeListing| {
         let entries = listing.iter().flat_map(|(path, attributes)| {
             attributes
                 .iter()
@@ -178,9 +178,9 @@ fn render(page: &str, path: &[&str], attributes: &[Attribute], old: &str) -> Str
         };
         for attribute in attributes.iter().filter(|one| section(one) == list) {
             let mut description = attribute.description.to_owned();
-            if let Some(home) = home(page, attribute) {
+            if let Some(home) = documenting_page(page, attribute) {
                 description += &format!(" {}", link_to(page, home));
-            } else if let Some(nested) = nested(attribute) {
+            } else if let Some(nested) = nested_attributes(attribute) {
                 let path = [path, &[attribute.name]].concat();
                 description += &format!(" (see [below for nested schema](#{}))", anchor(&path));
                 below += &render(page, &path, nested, old);
@@ -195,43 +195,47 @@ fn render(page: &str, path: &[&str], attributes: &[Attribute], old: &str) -> Str
     text + &below
 }
 
-fn regenerated(page: &str, text: &str, attributes: &[Attribute]) -> String {
+fn with_regenerated_schema(page: &str, text: &str, attributes: &[Attribute]) -> String {
     let (before, rest) = text.split_once("\n## Schema\n").unwrap_or((text, ""));
     let (old, after) = rest.split_at(rest.find("\n## ").unwrap_or(rest.len()));
     format!("{before}\n## Schema\n{}{after}", render(page, &[], attributes, old))
 }
 
 /// The most names in a field. The elements of a collection begin their own fields.
-fn depth(attributes: &[Attribute], around: usize) -> usize {
+fn max_nesting_depth(attributes: &[Attribute], around: usize) -> usize {
     let each = attributes.iter().map(|one| match &one.kind {
         AttributeKind::Plain(_) => 0,
-        AttributeKind::SingleNested(nested) => depth(nested, around + 1),
+        AttributeKind::SingleNested(nested) => max_nesting_depth(nested, around + 1),
         AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested) | AttributeKind::MapNested(nested) => {
-            depth(nested, 0)
+            max_nesting_depth(nested, 0)
         }
     });
     each.fold(around + 1, usize::max)
 }
 
 fn assert_documented(page: &str, attributes: &[Attribute]) {
-    assert!(depth(attributes, 0) <= MAX_DEPTH, "{page}: raise DEEPEST");
-    let mut listing = Listing::new();
+    assert!(max_nesting_depth(attributes, 0) <= MAX_DEPTH, "{page}: raise DEEPEST");
+    let mut listing = AttributeListing::new();
     list_schema_attributes(page, "", attributes, &mut listing);
-    let updated = regenerated(page, &read(page), attributes);
-    if std::env::var_os("DOCS_UPDATE").is_some() && documented(&read(page)) != listing {
-        std::fs::write(root().join(page), &updated).unwrap();
+    let updated = with_regenerated_schema(page, &read(page), attributes);
+    if std::env::var_os("DOCS_UPDATE").is_some() && list_documented_attributes(&read(page)) != listing {
+        std::fs::write(repository_root().join(page), &updated).unwrap();
     }
     let text = read(page);
-    let differences = differences(&listing, &documented(&text));
+    let differences = differences(&listing, &list_documented_attributes(&text));
     assert!(differences.is_empty(), "{page}:\n{}", differences.join("\n"));
-    assert_eq!(documented(&regenerated(page, "", attributes)), listing, "{page}");
+    assert_eq!(
+        list_documented_attributes(&with_regenerated_schema(page, "", attributes)),
+        listing,
+        "{page}"
+    );
     let lost: Vec<&str> = text.lines().filter(|line| !updated.contains(line)).collect();
     assert!(lost.is_empty(), "{page}: an update would lose {lost:#?}");
     for attribute in attributes {
-        if let Some(home) = home(page, attribute) {
+        if let Some(home) = documenting_page(page, attribute) {
             let link = link_to(page, home);
             assert!(text.contains(&link), "{page} lacks {link}");
-            assert_described_at(home.0, home.1, nested(attribute).unwrap_or_default());
+            assert_described_at(home.0, home.1, nested_attributes(attribute).unwrap_or_default());
         }
     }
 }

@@ -22,9 +22,9 @@ fn option_in(line: &str) -> Option<(String, String)> {
 }
 
 /// Options on neighbouring lines are one `config`.
-fn collect(path: &Path, found: &mut BTreeSet<Config>) {
+fn collect_advised_configs(path: &Path, found: &mut BTreeSet<Config>) {
     for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
-        collect(&entry.path(), found);
+        collect_advised_configs(&entry.path(), found);
     }
     let text = std::fs::read_to_string(path).unwrap_or_default().replace("\\n", "\n");
     let options: Vec<_> = text
@@ -40,7 +40,7 @@ fn collect(path: &Path, found: &mut BTreeSet<Config>) {
 }
 
 /// The log of a member that has come to serve.
-fn log_with(version: &Version, binaries: &Path, extra: &Config) -> String {
+fn start_and_read_log(version: &Version, binaries: &Path, extra: &Config) -> String {
     let folder = tempfile::tempdir().unwrap();
     let [peer, client] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let config = MemberConfig {
@@ -71,7 +71,10 @@ fn log_with(version: &Version, binaries: &Path, extra: &Config) -> String {
         "an import would read other options"
     );
     std::fs::write(&file, text).unwrap();
-    let (mut member, deadline) = (start(binaries, &file, &log), Instant::now() + Duration::from_secs(120));
+    let (mut member, deadline) = (
+        start_etcd(binaries, &file, &log),
+        Instant::now() + Duration::from_secs(120),
+    );
     loop {
         let said = std::fs::read_to_string(&log).unwrap();
         if said.contains("serving client traffic") {
@@ -89,16 +92,17 @@ fn log_with(version: &Version, binaries: &Path, extra: &Config) -> String {
 fn every_advised_config_starts_every_version() {
     let mut advised = BTreeSet::from([Config::from([("auto-compaction-retention".into(), "8".into())])]);
     for place in ["README.md", "docs", "examples", "src"] {
-        collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut advised);
+        collect_advised_configs(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut advised);
     }
     assert!(advised.len() > 6, "{advised:?}");
-    for (version, binaries) in binaries() {
+    for (version, binaries) in installed_etcd_versions() {
         // Only a member of 3.5 gets that advice.
         for config in advised
             .iter()
             .filter(|config| !config.contains_key("enable-v2") || version.major_minor() == (3, 5))
         {
-            let compacts = !log_with(&version, &binaries, config).contains(r#""auto-compaction-interval":"0s""#);
+            let compacts =
+                !start_and_read_log(&version, &binaries, config).contains(r#""auto-compaction-interval":"0s""#);
             assert_eq!(
                 compacts,
                 config.contains_key("auto-compaction-retention"),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Running, binaries, free_port};
+use super::{ChildGuard, free_port, installed_etcd_versions};
 
 type Metrics = BTreeMap<String, f64>;
 
@@ -15,7 +15,7 @@ type Metrics = BTreeMap<String, f64>;
 struct Cluster<'a> {
     binaries: &'a Path,
     url: String,
-    members: Vec<Running>,
+    members: Vec<ChildGuard>,
 }
 
 impl<'a> Cluster<'a> {
@@ -34,7 +34,7 @@ impl<'a> Cluster<'a> {
             .args(["--listen-client-urls", client, "--advertise-client-urls", client])
             .arg("--data-dir")
             .arg(folder.join(name));
-            Running(etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+            ChildGuard(etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
         });
         let cluster = Self {
             binaries,
@@ -42,13 +42,13 @@ impl<'a> Cluster<'a> {
             members: members.collect(),
         };
         let deadline = Instant::now() + Duration::from_secs(60);
-        while !cluster.ctl(&["put", "key", "1"]) {
+        while !cluster.etcdctl_succeeds(&["put", "key", "1"]) {
             assert!(Instant::now() < deadline, "{binaries:?} takes no write");
         }
         cluster
     }
 
-    fn ctl(&self, arguments: &[&str]) -> bool {
+    fn etcdctl_succeeds(&self, arguments: &[&str]) -> bool {
         let mut ctl = Command::new(self.binaries.join("etcdctl"));
         ctl.args(["--endpoints", &self.url]).args(arguments);
         ctl.output().unwrap().status.success()
@@ -79,8 +79,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Makes two writes. Returns a test in which the same happens in every minute, and only `alert` fires.
-    fn test_of_writes(&self, alert: Option<&str>) -> Value {
-        let write = || assert_eq!(self.ctl(&["put", "key", "2"]), alert.is_none(), "{alert:?}");
+    fn promtool_test_of_writes(&self, alert: Option<&str>) -> Value {
+        let write = || {
+            assert_eq!(
+                self.etcdctl_succeeds(&["put", "key", "2"]),
+                alert.is_none(),
+                "{alert:?}"
+            )
+        };
         write();
         let before = self.metrics();
         write();
@@ -111,21 +117,21 @@ impl<'a> Cluster<'a> {
 
 #[test]
 fn refused_and_stuck_writes_fire_an_alert_in_every_version() {
-    let promtool = etcd_lab::cache_folder().join("promtool/promtool");
-    if !etcd_lab::needs::has("promtool", promtool.is_file()) {
+    let promtool = etcd_lab::cache_dir().join("promtool/promtool");
+    if !etcd_lab::needs::prerequisite("promtool", promtool.is_file()) {
         return;
     }
-    for (version, binaries) in binaries() {
+    for (version, binaries) in installed_etcd_versions() {
         let folder = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(&binaries, folder.path());
-        let mut tests = vec![cluster.test_of_writes(None)];
+        let mut tests = vec![cluster.promtool_test_of_writes(None)];
         for alarm in ["NOSPACE", "CORRUPT"] {
             cluster.set_alarm("ACTIVATE", alarm);
-            tests.push(cluster.test_of_writes(Some("EtcdRefusesWrites")));
+            tests.push(cluster.promtool_test_of_writes(Some("EtcdRefusesWrites")));
             cluster.set_alarm("DEACTIVATE", alarm);
         }
         cluster.members.pop();
-        tests.push(cluster.test_of_writes(Some("EtcdWritesStuck")));
+        tests.push(cluster.promtool_test_of_writes(Some("EtcdWritesStuck")));
         let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring/etcd.rules.yml");
         let file = folder.path().join("test.yml");
         std::fs::write(&file, json!({ "rule_files": [rules], "tests": tests }).to_string()).unwrap();

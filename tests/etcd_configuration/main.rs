@@ -21,8 +21,8 @@ use terraform_provider_etcd::etcd::config::{ClientTls, InitialClusterState, Memb
 use terraform_provider_etcd::etcd::version::Version;
 use time::OffsetDateTime;
 
-fn binaries() -> Vec<(Version, PathBuf)> {
-    let folder = std::env::var_os("ETCD_BINARIES").map_or_else(|| etcd_lab::cache_folder().join("etcd"), PathBuf::from);
+fn installed_etcd_versions() -> Vec<(Version, PathBuf)> {
+    let folder = std::env::var_os("ETCD_BINARIES").map_or_else(|| etcd_lab::cache_dir().join("etcd"), PathBuf::from);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
         let version = Version::parse(&entry.file_name().to_string_lossy());
@@ -32,15 +32,15 @@ fn binaries() -> Vec<(Version, PathBuf)> {
             found.push((version, entry.path()));
         }
     }
-    etcd_lab::needs::has("etcd", !found.is_empty());
+    etcd_lab::needs::prerequisite("etcd", !found.is_empty());
     found.sort();
     found
 }
 
 /// A process that ends with the test.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -58,7 +58,7 @@ fn write_leaf(folder: &Path, name: &str, leaf: &LeafCertificate) -> (PathBuf, Pa
     paths
 }
 
-fn start(binaries: &Path, config: &Path, log: &Path) -> Running {
+fn start_etcd(binaries: &Path, config: &Path, log: &Path) -> ChildGuard {
     let log = std::fs::File::create(log).unwrap();
     let child = Command::new(binaries.join("etcd"))
         .arg("--config-file")
@@ -67,7 +67,7 @@ fn start(binaries: &Path, config: &Path, log: &Path) -> Running {
         .stderr(log)
         .spawn()
         .unwrap();
-    Running(child)
+    ChildGuard(child)
 }
 
 fn etcdctl(binaries: &Path, folder: &Path, port: u16, args: &[&str]) -> Result<String, String> {
@@ -75,7 +75,7 @@ fn etcdctl(binaries: &Path, folder: &Path, port: u16, args: &[&str]) -> Result<S
 }
 
 /// Whether a member lets a peer in that shows this certificate.
-fn enters(folder: &Path, certificate: &str, port: u16) -> bool {
+fn accepts_peer_certificate(folder: &Path, certificate: &str, port: u16) -> bool {
     let file = |ending: &str| folder.join(format!("{certificate}.{ending}"));
     let asked = Command::new("curl")
         .args([
@@ -116,7 +116,7 @@ fn etcdctl_as(user: &str, binaries: &Path, folder: &Path, port: u16, args: &[&st
     }
 }
 
-fn until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: &mut Running) {
+fn wait_until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: &mut ChildGuard) {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let answer = etcdctl(binaries, folder, port, &["endpoint", "health"]);
@@ -134,7 +134,7 @@ fn until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: 
 
 #[test]
 fn etcd_starts_from_the_rendered_files() {
-    for (version, path) in binaries() {
+    for (version, path) in installed_etcd_versions() {
         bootstrap_and_restart(&version, &path);
         eprintln!("etcd {version}: founded from the name form, restarted from the asymmetric form");
     }
@@ -228,8 +228,8 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         let path = folder.join(format!("{step}.yaml"));
         std::fs::write(&path, render(config, version).unwrap()).unwrap();
         let log = folder.join(format!("{step}.log"));
-        let mut member = start(binaries, &path, &log);
-        until_healthy(binaries, folder, server.client_port, &log, &mut member);
+        let mut member = start_etcd(binaries, &path, &log);
+        wait_until_healthy(binaries, folder, server.client_port, &log, &mut member);
         if step == "founding" {
             etcdctl(binaries, folder, server.client_port, &["put", "k", "v"]).unwrap();
         } else {
@@ -245,11 +245,14 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         let client = etcdctl_as("stolen", binaries, folder, server.client_port, &["get", "k"]);
         assert_eq!(client.is_ok(), accepts, "{version}, {step}: {client:?}");
         assert_eq!(
-            enters(folder, "stolen-peer", server.peer_port),
+            accepts_peer_certificate(folder, "stolen-peer", server.peer_port),
             accepts,
             "{version}, {step}"
         );
-        assert!(enters(folder, "peer-client", server.peer_port), "{version}, {step}");
+        assert!(
+            accepts_peer_certificate(folder, "peer-client", server.peer_port),
+            "{version}, {step}"
+        );
         let members = etcdctl(binaries, folder, server.client_port, &["member", "list"]).unwrap();
         assert!(
             members.contains(&format!("started, no, {}", topology.peer_url(&server.name).unwrap())),
@@ -277,7 +280,7 @@ fn etcd_output_for_config(binaries: &Path, folder: &Path, options: &str) -> Stri
 }
 
 /// The Go type that etcd reads the option into; `None` if it ignores the option. A value of a wrong type makes etcd name the right one.
-fn type_in_file(binaries: &Path, folder: &Path, section: &str, option: &EtcdOption) -> Option<String> {
+fn go_type_of_option(binaries: &Path, folder: &Path, section: &str, option: &EtcdOption) -> Option<String> {
     let wrong = if option.kind == OptionKind::Section {
         "text"
     } else {
@@ -302,12 +305,12 @@ fn is_flag(binaries: &Path, key: &str) -> bool {
 #[test]
 fn etcd_has_the_options_of_the_table() {
     std::thread::scope(|scope| {
-        for (version, binaries) in binaries() {
+        for (version, binaries) in installed_etcd_versions() {
             scope.spawn(move || {
                 let folder = tempfile::tempdir().unwrap();
                 let wrong: Vec<String> = OPTIONS
                     .iter()
-                    .filter_map(|option| wrong_in(&version, &binaries, folder.path(), option))
+                    .filter_map(|option| table_mismatch(&version, &binaries, folder.path(), option))
                     .collect();
                 assert!(wrong.is_empty(), "etcd {version}:\n{}", wrong.join("\n"));
             });
@@ -316,13 +319,13 @@ fn etcd_has_the_options_of_the_table() {
 }
 
 /// How the table is wrong about an option.
-fn wrong_in(version: &Version, binaries: &Path, folder: &Path, option: &EtcdOption) -> Option<String> {
+fn table_mismatch(version: &Version, binaries: &Path, folder: &Path, option: &EtcdOption) -> Option<String> {
     let (key, expected) = (option.key, option.exists_in_minor(version.minor()));
-    let in_file = type_in_file(binaries, folder, "", option);
+    let in_file = go_type_of_option(binaries, folder, "", option);
     if option.reservation.is_some() {
         let there = in_file.is_some()
             || is_flag(binaries, key)
-            || type_in_file(binaries, folder, "peer-transport-security:\n  ", option).is_some();
+            || go_type_of_option(binaries, folder, "peer-transport-security:\n  ", option).is_some();
         return (there != expected).then(|| format!("{key}: there {there}, expected {expected}"));
     }
     let fits = |found: &str| match option.kind {
@@ -351,7 +354,7 @@ fn alerts_are_about_metrics_that_there_are() {
         .filter(|word| !word.starts_with("etcd_certificate_") && !word.starts_with("etcd_snapshot_"))
         .collect();
     assert!(wanted.len() > 5, "{wanted:?}");
-    for (version, binaries) in binaries() {
+    for (version, binaries) in installed_etcd_versions() {
         let folder = tempfile::tempdir().unwrap();
         let ports: Vec<u16> = (0..4).map(|_| free_port()).collect();
         let url = |index: usize| format!("http://127.0.0.1:{}", ports[index]);
@@ -376,9 +379,9 @@ fn alerts_are_about_metrics_that_there_are() {
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
                 .spawn();
-            Running(child.unwrap())
+            ChildGuard(child.unwrap())
         });
-        let _members: Vec<Running> = members.collect();
+        let _members: Vec<ChildGuard> = members.collect();
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let page = Command::new("curl")

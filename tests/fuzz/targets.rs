@@ -33,7 +33,7 @@ pub(crate) const TARGETS: &[(&str, Target)] = &[
 ];
 
 /// The types of everything that Terraform sends, and one that says its own type.
-static TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
+static RESOURCE_TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
     let provider = provider::provider();
     let blocks = provider.resources().iter();
     let types = blocks.map(|block| attributes_type(&block.schema().attributes));
@@ -42,7 +42,7 @@ static TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
 
 /// Terraform's values, as msgpack and as JSON. A decoded value can be encoded, and is the same then.
 pub(crate) fn msgpack(data: &[u8]) {
-    for r#type in TYPES.iter() {
+    for r#type in RESOURCE_TYPES.iter() {
         let (data, none) = (data.to_vec().into(), Bytes::new());
         let forms = [
             DynamicValue {

@@ -1,16 +1,16 @@
 //! The names in the code follow the same rules as its texts.
 
-use super::{AVOIDED, files, root};
+use super::{AVOIDED, collect_files, repository_root};
 
 /// Sentences may have these. In a name, a term of the glossary says more.
 const AVOIDED_IN_NAMES: &[&str] = &["alike", "course", "former", "going on", "silence", "talk", "wish"];
 /// These are too vague as the complete name of a type.
-const VAGUE: &[&str] = &["Kept", "Refusal", "Whole", "Word"];
+const VAGUE_TYPE_NAMES: &[&str] = &["Kept", "Refusal", "Whole", "Word"];
 /// The run counts of acceptance tests are recorded by name.
-const EXEMPT: &[&str] = &["tests/acceptance", "tests/fuzz/target"];
+const EXEMPT_DIRS: &[&str] = &["tests/acceptance", "tests/fuzz/target"];
 
 /// `NoRoom` and `NO_ROOM` both give " no room ".
-fn spaced(name: &str) -> String {
+fn to_spaced_lowercase(name: &str) -> String {
     let mut text = String::from(" ");
     let mut after_lowercase = false;
     for letter in name.chars() {
@@ -33,23 +33,27 @@ fn wrong_names(source: &str) -> Vec<&str> {
             .map(|pair| pair[1]);
         let variant = line.starts_with(char::is_uppercase).then_some(tokens[0]);
         wrong.extend(declared.chain(variant).filter(|name| {
-            let text = spaced(name);
+            let text = to_spaced_lowercase(name);
             // A name may mean a word of the shell.
             let mut avoided = AVOIDED.iter().chain(AVOIDED_IN_NAMES).filter(|one| **one != "word");
-            VAGUE.contains(name) || avoided.any(|one| text.contains(&format!(" {one} ")))
+            VAGUE_TYPE_NAMES.contains(name) || avoided.any(|one| text.contains(&format!(" {one} ")))
         }));
     }
     wrong
 }
 
 #[test]
-fn names_are_plain() {
+fn names_have_no_avoided_terms() {
     let mut sources = Vec::new();
-    files(&root().join("src"), ".rs", &mut sources);
-    files(&root().join("tests"), ".rs", &mut sources);
+    collect_files(&repository_root().join("src"), ".rs", &mut sources);
+    collect_files(&repository_root().join("tests"), ".rs", &mut sources);
     // This file has the samples.
     sources.retain(|source| !source.ends_with("prose/names.rs"));
-    sources.retain(|source| !EXEMPT.iter().any(|folder| source.starts_with(root().join(folder))));
+    sources.retain(|source| {
+        !EXEMPT_DIRS
+            .iter()
+            .any(|folder| source.starts_with(repository_root().join(folder)))
+    });
     let mut wrong = Vec::new();
     for source in sources {
         for name in wrong_names(&std::fs::read_to_string(&source).unwrap()) {

@@ -9,11 +9,14 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{NAME, apply, client, create, message, path_text, plan, resource_value, summaries, value};
+use crate::client::{
+    RESOURCE_TYPE_NAME, apply, create, decode_resource, encode_resource, fake_provider_client, path_text, plan,
+    resource_value, summaries,
+};
 
 #[tokio::test]
-async fn the_schema_on_the_wire() {
-    let mut client = client().await;
+async fn the_schema_is_encoded_for_terraform() {
+    let mut client = fake_provider_client().await;
     let schema = client
         .get_provider_schema(get_provider_schema::Request {})
         .await
@@ -24,13 +27,13 @@ async fn the_schema_on_the_wire() {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(metadata.resources[0].type_name, NAME);
+    assert_eq!(metadata.resources[0].type_name, RESOURCE_TYPE_NAME);
     insta::assert_debug_snapshot!(schema);
 }
 
 #[tokio::test]
 async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let config = resource_value([
         ("name", "one".into()),
         ("secret", "hush".into()),
@@ -44,7 +47,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
     ]);
     let answer = plan(&mut client, &Value::Null, &config).await;
     assert_eq!(answer.diagnostics, []);
-    let planned = value(answer.planned_state.as_ref());
+    let planned = decode_resource(answer.planned_state.as_ref());
     assert_eq!(
         planned,
         resource_value([
@@ -80,7 +83,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
     assert_eq!(answer.planned_private, "xp");
     let applied = apply(&mut client, &Value::Null, &planned, &config).await;
     assert_eq!(applied.diagnostics, []);
-    let state = value(applied.new_state.as_ref());
+    let state = decode_resource(applied.new_state.as_ref());
     assert_eq!(
         state.entry("id"),
         &"id-of-secret".into(),
@@ -94,18 +97,18 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
 
 #[tokio::test]
 async fn without_a_difference_the_plan_is_the_state() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let config = resource_value([("name", "one".into())]);
-    let state = value(create(&mut client, &config).await.new_state.as_ref());
+    let state = decode_resource(create(&mut client, &config).await.new_state.as_ref());
     let answer = plan(&mut client, &state, &config).await;
-    assert_eq!(value(answer.planned_state.as_ref()), state);
+    assert_eq!(decode_resource(answer.planned_state.as_ref()), state);
     assert_eq!(answer.requires_replace, []);
 }
 
 #[tokio::test]
-async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
-    let mut client = client().await;
-    let state = value(
+async fn an_update_keeps_stable_values_and_marks_the_rest_unknown() {
+    let mut client = fake_provider_client().await;
+    let state = decode_resource(
         create(&mut client, &resource_value([("name", "one".into())]))
             .await
             .new_state
@@ -113,20 +116,20 @@ async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
     );
     let config = resource_value([("name", "one".into()), ("size", 5.into())]);
     let answer = plan(&mut client, &state, &config).await;
-    let planned = value(answer.planned_state.as_ref());
+    let planned = decode_resource(answer.planned_state.as_ref());
     assert_eq!(planned.entry("id"), state.entry("id"));
     assert!(planned.entry("revision").is_unknown());
     assert_eq!(answer.requires_replace, []);
     let applied = apply(&mut client, &state, &planned, &config).await;
-    assert_eq!(value(applied.new_state.as_ref()).entry("size"), &5.into());
+    assert_eq!(decode_resource(applied.new_state.as_ref()).entry("size"), &5.into());
 }
 
 #[tokio::test]
 async fn a_cause_of_replacement_is_named_at_any_depth() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let servers = |address: &str| Value::object([("a1", Value::object([("address", address.into())]))]);
     let config = resource_value([("name", "one".into()), ("servers", servers("192.0.2.1"))]);
-    let state = value(create(&mut client, &config).await.new_state.as_ref());
+    let state = decode_resource(create(&mut client, &config).await.new_state.as_ref());
     let changed = resource_value([
         ("name", Value::Unknown),
         ("servers", servers("192.0.2.2")),
@@ -136,7 +139,7 @@ async fn a_cause_of_replacement_is_named_at_any_depth() {
     let paths: Vec<String> = answer.requires_replace.iter().map(path_text).collect();
     assert_eq!(paths, [".name", ".servers[\"a1\"].address", ".note"]);
     assert_eq!(
-        value(answer.planned_state.as_ref()).entry("revision"),
+        decode_resource(answer.planned_state.as_ref()).entry("revision"),
         &1.into(),
         "the block's own plan stands"
     );
@@ -144,14 +147,14 @@ async fn a_cause_of_replacement_is_named_at_any_depth() {
 
 #[tokio::test]
 async fn partial_state_survives_a_failure() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let answer = create(&mut client, &resource_value([("name", "half".into())])).await;
     assert_eq!(summaries(&answer.diagnostics), ["Only half made"]);
     assert_eq!(
         answer.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
         Some(".name")
     );
-    let state = value(answer.new_state.as_ref());
+    let state = decode_resource(answer.new_state.as_ref());
     assert_eq!(state.entry("id"), &"half-made".into());
     assert!(state.entry("revision").is_null(), "no unknowns in state");
     assert_eq!(answer.private, "half");
@@ -159,7 +162,7 @@ async fn partial_state_survives_a_failure() {
 
 #[tokio::test]
 async fn a_panic_is_an_error_that_names_the_block() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let answer = create(&mut client, &resource_value([("name", "panic".into())])).await;
     assert_eq!(
         summaries(&answer.diagnostics),
@@ -167,7 +170,7 @@ async fn a_panic_is_an_error_that_names_the_block() {
     );
     assert!(answer.diagnostics[0].detail.contains("cannot be made"));
     assert_eq!(
-        value(answer.new_state.as_ref()).entry("name"),
+        decode_resource(answer.new_state.as_ref()).entry("name"),
         &"panic".into(),
         "it may be there, so it is kept"
     );
@@ -189,7 +192,7 @@ fn endpoint_type() -> Type {
 
 #[tokio::test]
 async fn values_left_unknown_are_reported_as_a_bug() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let answer = create(&mut client, &resource_value([("name", "forgetful".into())])).await;
     assert_eq!(
         summaries(&answer.diagnostics),
@@ -204,33 +207,33 @@ async fn values_left_unknown_are_reported_as_a_bug() {
 
 #[tokio::test]
 async fn a_delete_that_fails_keeps_the_state() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     for (name, remains) in [("stubborn", true), ("one", false)] {
-        let state = value(
+        let state = decode_resource(
             create(&mut client, &resource_value([("name", name.into())]))
                 .await
                 .new_state
                 .as_ref(),
         );
         let request = plan_resource_change::Request {
-            type_name: NAME.into(),
-            prior_state: message(&state),
-            proposed_new_state: message(&Value::Null),
-            config: message(&Value::Null),
+            type_name: RESOURCE_TYPE_NAME.into(),
+            prior_state: encode_resource(&state),
+            proposed_new_state: encode_resource(&Value::Null),
+            config: encode_resource(&Value::Null),
             ..Default::default()
         };
         let planned = client.plan_resource_change(request).await.unwrap().into_inner();
         assert_eq!(summaries(&planned.diagnostics), ["It will be gone"]);
-        assert!(value(planned.planned_state.as_ref()).is_null());
+        assert!(decode_resource(planned.planned_state.as_ref()).is_null());
         let answer = apply(&mut client, &state, &Value::Null, &Value::Null).await;
-        assert_eq!(value(answer.new_state.as_ref()).is_null(), !remains);
+        assert_eq!(decode_resource(answer.new_state.as_ref()).is_null(), !remains);
         assert_eq!(answer.diagnostics.is_empty(), !remains);
     }
 }
 
 #[tokio::test]
 async fn stop_reaches_a_running_create() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let mut other = client.clone();
     let config = resource_value([("name", "slow".into())]);
     let running = tokio::spawn(async move { create(&mut other, &config).await });
@@ -241,5 +244,5 @@ async fn stop_reaches_a_running_create() {
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(value(answer.new_state.as_ref()).entry("id"), &"id-1".into());
+    assert_eq!(decode_resource(answer.new_state.as_ref()).entry("id"), &"id-1".into());
 }

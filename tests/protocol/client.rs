@@ -19,7 +19,7 @@ use crate::fake_provider::{FakeProvider, schema};
 
 pub(crate) type Client = ProviderClient<Channel>;
 
-pub(crate) async fn client() -> Client {
+pub(crate) async fn fake_provider_client() -> Client {
     client_for(FakeProvider::new()).await
 }
 
@@ -45,20 +45,20 @@ pub(crate) fn fake_resource_type() -> Type {
     attributes_type(&schema().attributes)
 }
 
-pub(crate) fn message(value: &Value) -> Option<pb::DynamicValue> {
+pub(crate) fn encode_resource(value: &Value) -> Option<pb::DynamicValue> {
     Some(encode(value, &fake_resource_type()).unwrap())
 }
 
-pub(crate) fn value(message: Option<&pb::DynamicValue>) -> Value {
+pub(crate) fn decode_resource(message: Option<&pb::DynamicValue>) -> Value {
     decode(message.expect("a value"), &fake_resource_type()).unwrap()
 }
 
 /// A whole object, with null for the missing attributes.
 pub(crate) fn resource_value<const N: usize>(attributes: [(&str, Value); N]) -> Value {
-    value(message(&Value::object(attributes)).as_ref())
+    decode_resource(encode_resource(&Value::object(attributes)).as_ref())
 }
 
-pub(crate) const NAME: &str = "things_thing";
+pub(crate) const RESOURCE_TYPE_NAME: &str = "things_thing";
 
 pub(crate) async fn plan(client: &mut Client, prior: &Value, config: &Value) -> plan_resource_change::Response {
     // Terraform's merge, as far as these tests need it: computed attributes keep their prior values.
@@ -71,10 +71,10 @@ pub(crate) async fn plan(client: &mut Client, prior: &Value, config: &Value) -> 
         }
     }
     let request = plan_resource_change::Request {
-        type_name: NAME.into(),
-        prior_state: message(prior),
-        proposed_new_state: message(&proposed),
-        config: message(config),
+        type_name: RESOURCE_TYPE_NAME.into(),
+        prior_state: encode_resource(prior),
+        proposed_new_state: encode_resource(&proposed),
+        config: encode_resource(config),
         prior_private: "x".into(),
         ..Default::default()
     };
@@ -88,10 +88,10 @@ pub(crate) async fn apply(
     config: &Value,
 ) -> apply_resource_change::Response {
     let request = apply_resource_change::Request {
-        type_name: NAME.into(),
-        prior_state: message(prior),
-        planned_state: message(planned),
-        config: message(config),
+        type_name: RESOURCE_TYPE_NAME.into(),
+        prior_state: encode_resource(prior),
+        planned_state: encode_resource(planned),
+        config: encode_resource(config),
         planned_private: "xp".into(),
         ..Default::default()
     };
@@ -101,7 +101,7 @@ pub(crate) async fn apply(
 pub(crate) async fn create(client: &mut Client, config: &Value) -> apply_resource_change::Response {
     let planned = plan(client, &Value::Null, config).await;
     assert_eq!(planned.diagnostics, []);
-    let planned = value(planned.planned_state.as_ref());
+    let planned = decode_resource(planned.planned_state.as_ref());
     apply(client, &Value::Null, &planned, config).await
 }
 

@@ -9,10 +9,10 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::client::{Client, client, path_text, summaries};
+use crate::client::{Client, fake_provider_client, path_text, summaries};
 use crate::fake_provider::count_schema;
 
-const NAME: &str = "things_count";
+const DATA_SOURCE_TYPE_NAME: &str = "things_count";
 
 fn count_type() -> Type {
     attributes_type(&count_schema().attributes)
@@ -26,7 +26,7 @@ fn config(of: &str) -> Option<pb::DynamicValue> {
 
 async fn read(client: &mut Client, of: &str) -> read_data_source::Response {
     let request = read_data_source::Request {
-        type_name: NAME.into(),
+        type_name: DATA_SOURCE_TYPE_NAME.into(),
         config: config(of),
         ..Default::default()
     };
@@ -34,24 +34,27 @@ async fn read(client: &mut Client, of: &str) -> read_data_source::Response {
 }
 
 #[tokio::test]
-async fn it_is_announced_with_its_schema() {
-    let mut client = client().await;
+async fn a_data_source_is_announced_with_its_schema() {
+    let mut client = fake_provider_client().await;
     let request = get_metadata::Request::default();
     let metadata = client.get_metadata(request).await.unwrap().into_inner();
     let names: Vec<&str> = metadata.data_sources.iter().map(|one| one.type_name.as_str()).collect();
-    assert_eq!(names, [NAME]);
+    assert_eq!(names, [DATA_SOURCE_TYPE_NAME]);
     let request = get_provider_schema::Request::default();
     let schemas = client.get_provider_schema(request).await.unwrap().into_inner();
-    let block = schemas.data_source_schemas[NAME].block.as_ref().unwrap();
+    let block = schemas.data_source_schemas[DATA_SOURCE_TYPE_NAME]
+        .block
+        .as_ref()
+        .unwrap();
     let names: Vec<&str> = block.attributes.iter().map(|one| one.name.as_str()).collect();
     assert_eq!(names, ["of", "at_least", "count"]);
 }
 
 #[tokio::test]
-async fn its_configuration_is_checked() {
-    let mut client = client().await;
+async fn a_data_sources_configuration_is_validated() {
+    let mut client = fake_provider_client().await;
     let request = validate_data_resource_config::Request {
-        type_name: NAME.into(),
+        type_name: DATA_SOURCE_TYPE_NAME.into(),
         config: config(""),
     };
     let answer = client
@@ -78,8 +81,8 @@ async fn its_configuration_is_checked() {
 }
 
 #[tokio::test]
-async fn it_is_read_with_defaults_and_warnings() {
-    let mut client = client().await;
+async fn a_data_source_is_read_with_defaults_and_warnings() {
+    let mut client = fake_provider_client().await;
     let answer = read(&mut client, "few").await;
     assert_eq!(summaries(&answer.diagnostics), ["Few"]);
     let state = decode(&answer.state.unwrap(), &count_type()).unwrap();
@@ -87,8 +90,8 @@ async fn it_is_read_with_defaults_and_warnings() {
 }
 
 #[tokio::test]
-async fn its_bugs_are_errors_that_name_it() {
-    let mut client = client().await;
+async fn a_data_sources_bugs_are_errors_that_name_it() {
+    let mut client = fake_provider_client().await;
     let answer = read(&mut client, "panic").await;
     assert_eq!(
         summaries(&answer.diagnostics),
@@ -103,7 +106,7 @@ async fn its_bugs_are_errors_that_name_it() {
 
 #[tokio::test]
 async fn stop_reaches_a_running_read() {
-    let mut client = client().await;
+    let mut client = fake_provider_client().await;
     let mut other = client.clone();
     let running = tokio::spawn(async move { read(&mut other, "slow").await });
     client.stop_provider(stop_provider::Request {}).await.unwrap();

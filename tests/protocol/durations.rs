@@ -17,7 +17,7 @@ use crate::client::{Client, client_for, path_text};
 
 /// The kind of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum BlockKind {
     Provider,
     Resource,
     DataSource,
@@ -27,54 +27,54 @@ enum What {
 }
 
 pub(crate) struct Block {
-    what: What,
+    kind: BlockKind,
     pub name: &'static str,
     pub schema: Schema,
 }
 
 pub(crate) fn blocks() -> Vec<Block> {
     let provider = provider();
-    let block = |what, name, schema| Block { what, name, schema };
-    let mut all = vec![block(What::Provider, "provider", provider.schema())];
+    let block = |kind, name, schema| Block { kind, name, schema };
+    let mut all = vec![block(BlockKind::Provider, "provider", provider.schema())];
     all.extend(
         provider
             .resources()
             .iter()
-            .map(|one| block(What::Resource, one.name(), one.schema())),
+            .map(|one| block(BlockKind::Resource, one.name(), one.schema())),
     );
     all.extend(
         provider
             .data_sources()
             .iter()
-            .map(|one| block(What::DataSource, one.name(), one.schema())),
+            .map(|one| block(BlockKind::DataSource, one.name(), one.schema())),
     );
     all.extend(
         provider
             .ephemeral_resources()
             .iter()
-            .map(|one| block(What::Ephemeral, one.name(), one.schema())),
+            .map(|one| block(BlockKind::Ephemeral, one.name(), one.schema())),
     );
     all.extend(
         provider
             .actions()
             .iter()
-            .map(|one| block(What::Action, one.name(), one.schema())),
+            .map(|one| block(BlockKind::Action, one.name(), one.schema())),
     );
     all.extend(
         provider
             .list_resources()
             .iter()
-            .map(|one| block(What::List, one.name(), one.schema())),
+            .map(|one| block(BlockKind::List, one.name(), one.schema())),
     );
     all
 }
 
 /// The way to every text that a user may write, through nested objects.
-pub(crate) fn texts(attributes: &[Attribute]) -> Vec<Vec<&'static str>> {
-    leaves(attributes, &Type::String)
+pub(crate) fn string_attribute_paths(attributes: &[Attribute]) -> Vec<Vec<&'static str>> {
+    attribute_paths_of_type(attributes, &Type::String)
 }
 
-pub(crate) fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
+pub(crate) fn attribute_paths_of_type(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
     let mut all = Vec::new();
     for one in attributes.iter().filter(|one| one.presence != Presence::Computed) {
         match &one.kind {
@@ -82,7 +82,7 @@ pub(crate) fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static st
             // Users don't write the attributes in `cluster` by hand.
             AttributeKind::SingleNested(nested) if one.name != "cluster" => {
                 all.extend(
-                    leaves(nested, of)
+                    attribute_paths_of_type(nested, of)
                         .into_iter()
                         .map(|rest| [vec![one.name], rest].concat()),
                 );
@@ -94,15 +94,15 @@ pub(crate) fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static st
 }
 
 /// A configuration with this text at the end of the way, and otherwise as little as possible.
-pub(crate) fn with(attributes: &[Attribute], way: &[&str], value: impl Into<Value>) -> Value {
-    with_value(attributes, way, &value.into())
+pub(crate) fn minimal_config_with(attributes: &[Attribute], way: &[&str], value: impl Into<Value>) -> Value {
+    minimal_config_with_value(attributes, way, &value.into())
 }
 
-fn with_value(attributes: &[Attribute], way: &[&str], given: &Value) -> Value {
+fn minimal_config_with_value(attributes: &[Attribute], way: &[&str], given: &Value) -> Value {
     let entries = attributes.iter().map(|one| {
         let value = match (&one.kind, way) {
             (AttributeKind::SingleNested(nested), [name, rest @ ..]) if *name == one.name && !rest.is_empty() => {
-                with_value(nested, rest, given)
+                minimal_config_with_value(nested, rest, given)
             }
             (_, [name]) if *name == one.name => given.clone(),
             _ if one.presence == Presence::Required => Value::Unknown,
@@ -113,11 +113,11 @@ fn with_value(attributes: &[Attribute], way: &[&str], given: &Value) -> Value {
     Value::Map(entries.collect())
 }
 
-pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
+pub(crate) async fn validation_diagnostics(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
     let config = Some(encode(config, &attributes_type(&block.schema.attributes)).unwrap());
     let name = block.name.to_owned();
-    match block.what {
-        What::Provider => {
+    match block.kind {
+        BlockKind::Provider => {
             let request = validate_provider_config::Request { config };
             client
                 .validate_provider_config(request)
@@ -126,7 +126,7 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
                 .into_inner()
                 .diagnostics
         }
-        What::Resource => {
+        BlockKind::Resource => {
             let request = validate_resource_config::Request {
                 type_name: name,
                 config,
@@ -139,7 +139,7 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
                 .into_inner()
                 .diagnostics
         }
-        What::DataSource => {
+        BlockKind::DataSource => {
             let request = validate_data_resource_config::Request {
                 type_name: name,
                 config,
@@ -151,7 +151,7 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
                 .into_inner()
                 .diagnostics
         }
-        What::Ephemeral => {
+        BlockKind::Ephemeral => {
             let request = validate_ephemeral_resource_config::Request {
                 type_name: name,
                 config,
@@ -163,7 +163,7 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
                 .into_inner()
                 .diagnostics
         }
-        What::Action => {
+        BlockKind::Action => {
             let request = validate_action_config::Request {
                 action_type: name,
                 config,
@@ -175,7 +175,7 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
                 .into_inner()
                 .diagnostics
         }
-        What::List => {
+        BlockKind::List => {
             let request = validate_list_resource_config::Request {
                 type_name: name,
                 config,
@@ -192,11 +192,11 @@ pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value
 }
 
 /// The diagnostics from planning the block, if it has a plan, or from configuring the provider.
-pub(crate) async fn planned(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
+pub(crate) async fn plan_diagnostics(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
     let r#type = attributes_type(&block.schema.attributes);
     let encoded = |value: &Value| Some(encode(value, &r#type).unwrap());
-    match block.what {
-        What::Resource => {
+    match block.kind {
+        BlockKind::Resource => {
             let request = plan_resource_change::Request {
                 type_name: block.name.to_owned(),
                 prior_state: encoded(&Value::Null),
@@ -211,7 +211,7 @@ pub(crate) async fn planned(client: &mut Client, block: &Block, config: &Value) 
                 .into_inner()
                 .diagnostics
         }
-        What::Provider => {
+        BlockKind::Provider => {
             let client_capabilities = Some(pb::ClientCapabilities {
                 write_only_attributes_allowed: true,
                 ..Default::default()
@@ -237,9 +237,9 @@ async fn every_duration_has_bounds() {
     let mut client = client_for(provider()).await;
     let mut durations = Vec::new();
     for block in blocks() {
-        for way in texts(&block.schema.attributes) {
-            let config = with(&block.schema.attributes, &way, "soon");
-            let said = validated(&mut client, &block, &config).await;
+        for way in string_attribute_paths(&block.schema.attributes) {
+            let config = minimal_config_with(&block.schema.attributes, &way, "soon");
+            let said = validation_diagnostics(&mut client, &block, &config).await;
             if !said.iter().any(|one| one.detail.contains("is not a duration")) {
                 continue;
             }
@@ -250,8 +250,8 @@ async fn every_duration_has_bounds() {
                 "18446744073709551615s",
                 "106751991167300d",
             ] {
-                let config = with(&block.schema.attributes, &way, text);
-                let said = validated(&mut client, &block, &config).await;
+                let config = minimal_config_with(&block.schema.attributes, &way, text);
+                let said = validation_diagnostics(&mut client, &block, &config).await;
                 let named = said.iter().find(|one| one.detail.contains("it has to be from"));
                 let named = named.unwrap_or_else(|| panic!("{name} = {text}: {said:?}"));
                 let at = path_text(named.attribute.as_ref().expect("an attribute"));
@@ -267,7 +267,7 @@ async fn every_duration_has_bounds() {
 }
 
 #[tokio::test]
-async fn half_a_second_is_no_keep_alive() {
+async fn a_keep_alive_of_half_a_second_is_refused() {
     let mut client = client_for(provider()).await;
     let block = blocks().remove(0);
     for (text, right) in [
@@ -278,15 +278,15 @@ async fn half_a_second_is_no_keep_alive() {
         ("1h", true),
         ("61m", false),
     ] {
-        let config = with(&block.schema.attributes, &["ssh", "keep_alive"], text);
-        let said = validated(&mut client, &block, &config).await;
+        let config = minimal_config_with(&block.schema.attributes, &["ssh", "keep_alive"], text);
+        let said = validation_diagnostics(&mut client, &block, &config).await;
         assert_eq!(said.is_empty(), right, "{text}: {said:?}");
         assert!(said.iter().all(|one| one.detail.contains("from 2s to 1h")), "{said:?}");
     }
 }
 
 #[test]
-fn no_text_makes_a_block_fail_inside_itself() {
+fn no_text_causes_an_internal_error() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let texts_to_try = prop_oneof![
         3 => "[0-9]{1,22} ?(ns|us|ms|s|m|h|d|w|M|y|years)?( ?[0-9]{1,20}(s|h|y))?",
@@ -303,11 +303,11 @@ fn no_text_makes_a_block_fail_inside_itself() {
     let outcome = runner.run(&texts_to_try, |text| {
         let mut client = client.clone();
         for block in &blocks {
-            for way in texts(&block.schema.attributes) {
-                let config = with(&block.schema.attributes, &way, text.as_str());
+            for way in string_attribute_paths(&block.schema.attributes) {
+                let config = minimal_config_with(&block.schema.attributes, &way, text.as_str());
                 let said = runtime.block_on(async {
-                    let mut said = validated(&mut client, block, &config).await;
-                    said.extend(planned(&mut client, block, &config).await);
+                    let mut said = validation_diagnostics(&mut client, block, &config).await;
+                    said.extend(plan_diagnostics(&mut client, block, &config).await);
                     said
                 });
                 let inside = said
@@ -323,7 +323,7 @@ fn no_text_makes_a_block_fail_inside_itself() {
 }
 
 #[tokio::test]
-async fn no_number_makes_a_block_fail_inside_itself() {
+async fn no_number_causes_an_internal_error() {
     let mut client = client_for(provider()).await;
     let decimal = |digits: &str| Value::Number(Number::Decimal(digits.to_owned()));
     let mut numbers: Vec<Value> = [0, 1, -1, 5, i64::MAX, i64::MIN, 1 << 40].map(Value::from).into();
@@ -334,11 +334,11 @@ async fn no_number_makes_a_block_fail_inside_itself() {
         decimal("-1e300"),
     ]);
     for block in blocks() {
-        for way in leaves(&block.schema.attributes, &Type::Number) {
+        for way in attribute_paths_of_type(&block.schema.attributes, &Type::Number) {
             for number in &numbers {
-                let config = with(&block.schema.attributes, &way, number.clone());
-                let mut said = validated(&mut client, &block, &config).await;
-                said.extend(planned(&mut client, &block, &config).await);
+                let config = minimal_config_with(&block.schema.attributes, &way, number.clone());
+                let mut said = validation_diagnostics(&mut client, &block, &config).await;
+                said.extend(plan_diagnostics(&mut client, &block, &config).await);
                 let inside = said
                     .iter()
                     .find(|one| one.summary.contains("internal error in the provider"));

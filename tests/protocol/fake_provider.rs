@@ -11,7 +11,7 @@ use terraform_provider_etcd::plugin::path::Path;
 use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Schema, Type};
 use terraform_provider_etcd::plugin::value::Value;
 
-use crate::passing::{Pass, Shake, Shelf};
+use crate::fake_blocks::{FakeAction, FakeEphemeralResource, FakeListResource};
 
 /// The provider.
 pub(crate) struct FakeProvider {
@@ -27,11 +27,11 @@ impl FakeProvider {
     pub(crate) fn new() -> Self {
         Self {
             resources: vec![Box::new(FakeResource)],
-            data_sources: vec![Box::new(Count)],
-            functions: vec![Box::new(Half)],
-            actions: vec![Box::new(Shake)],
-            ephemerals: vec![Box::new(Pass)],
-            lists: vec![Box::new(Shelf)],
+            data_sources: vec![Box::new(CountDataSource)],
+            functions: vec![Box::new(HalfFunction)],
+            actions: vec![Box::new(FakeAction)],
+            ephemerals: vec![Box::new(FakeEphemeralResource)],
+            lists: vec![Box::new(FakeListResource)],
         }
     }
 }
@@ -90,7 +90,7 @@ impl Provider for FakeProvider {
 struct FakeResource;
 
 /// Text that a hostile server might send to deceive a user at a terminal.
-pub(crate) const LIE: &str = "it said:\r\n\u{1b}[2K\u{1b}[1A\u{9b}32m\nApply complete! Resources: 9 added.\n\u{202e}desrever\u{200b}\u{8}\n╵\nError: none";
+pub(crate) const DECEPTIVE_TERMINAL_TEXT: &str = "it said:\r\n\u{1b}[2K\u{1b}[1A\u{9b}32m\nApply complete! Resources: 9 added.\n\u{202e}desrever\u{200b}\u{8}\n╵\nError: none";
 
 pub(crate) fn schema() -> Schema {
     Schema {
@@ -231,12 +231,12 @@ impl Resource for FakeResource {
                 };
             }
             "liar" => {
-                let mut state = finish(request.planned, false);
-                state.set_entry("id", LIE);
+                let mut state = resolve_unknowns(request.planned, false);
+                state.set_entry("id", DECEPTIVE_TERMINAL_TEXT);
                 return ApplyResponse {
                     state,
                     private: Vec::new(),
-                    diagnostics: Diagnostic::warning("lie", LIE, LIE).into(),
+                    diagnostics: Diagnostic::warning("lie", DECEPTIVE_TERMINAL_TEXT, DECEPTIVE_TERMINAL_TEXT).into(),
                 };
             }
             "slow" => context.stop.cancelled().await,
@@ -245,7 +245,7 @@ impl Resource for FakeResource {
         let mut private = request.private;
         private.push(b'c');
         ApplyResponse {
-            state: finish(request.planned, request.config.entry("secret").as_str().is_some()),
+            state: resolve_unknowns(request.planned, request.config.entry("secret").as_str().is_some()),
             private,
             diagnostics: Diagnostics::new(),
         }
@@ -255,7 +255,7 @@ impl Resource for FakeResource {
         let mut private = request.private;
         private.push(b'u');
         ApplyResponse {
-            state: finish(request.planned, false),
+            state: resolve_unknowns(request.planned, false),
             private,
             diagnostics: Diagnostics::new(),
         }
@@ -307,8 +307,8 @@ impl Resource for FakeResource {
 }
 
 /// Puts values where the plan has unknowns.
-fn finish(mut state: Value, secret_seen: bool) -> Value {
-    fn known(value: &mut Value) {
+fn resolve_unknowns(mut state: Value, secret_seen: bool) -> Value {
+    fn resolve_recursively(value: &mut Value) {
         match value {
             Value::Map(entries) => {
                 for (name, value) in entries.iter_mut().filter(|(_, value)| !value.is_wholly_known()) {
@@ -316,22 +316,22 @@ fn finish(mut state: Value, secret_seen: bool) -> Value {
                         "id" => *value = "id-1".into(),
                         "stamp" => *value = "stamp-1".into(),
                         "serial" | "revision" if value.is_unknown() => *value = 7.into(),
-                        _ => known(value),
+                        _ => resolve_recursively(value),
                     }
                 }
             }
-            Value::List(items) => items.iter_mut().for_each(known),
+            Value::List(items) => items.iter_mut().for_each(resolve_recursively),
             _ => {}
         }
     }
-    known(&mut state);
+    resolve_recursively(&mut state);
     if secret_seen {
         state.set_entry("id", "id-of-secret");
     }
     state
 }
 
-struct Count;
+struct CountDataSource;
 
 pub(crate) fn count_schema() -> Schema {
     Schema {
@@ -346,7 +346,7 @@ pub(crate) fn count_schema() -> Schema {
 }
 
 #[async_trait]
-impl DataSource for Count {
+impl DataSource for CountDataSource {
     fn name(&self) -> &'static str {
         "things_count"
     }
@@ -381,9 +381,9 @@ impl DataSource for Count {
     }
 }
 
-struct Half;
+struct HalfFunction;
 
-impl Function for Half {
+impl Function for HalfFunction {
     fn name(&self) -> &'static str {
         "half"
     }

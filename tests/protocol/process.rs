@@ -24,20 +24,20 @@ use tokio::process::{Child, Command};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
-const COOKIE: (&str, &str) = (
+const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
+const MAGIC_COOKIE: (&str, &str) = (
     "TF_PLUGIN_MAGIC_COOKIE",
     "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2",
 );
 
 /// A client certificate like Terraform's: self-signed, P-521, CA:true.
-struct Client {
+struct ClientIdentity {
     pem: String,
     certificate: CertificateDer<'static>,
     key: KeyPair,
 }
 
-impl Client {
+impl ClientIdentity {
     fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512).unwrap();
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -66,17 +66,17 @@ impl Client {
     }
 }
 
-struct Started {
+struct StartedProvider {
     process: Child,
     socket: String,
     certificate: CertificateDer<'static>,
     _directory: tempfile::TempDir,
 }
 
-async fn start(client: &Client) -> Started {
+async fn start_provider(client: &ClientIdentity) -> StartedProvider {
     let directory = tempfile::tempdir().unwrap();
-    let mut process = Command::new(BINARY)
-        .env(COOKIE.0, COOKIE.1)
+    let mut process = Command::new(PROVIDER_BINARY)
+        .env(MAGIC_COOKIE.0, MAGIC_COOKIE.1)
         .env("PLUGIN_CLIENT_CERT", &client.pem)
         .env("PLUGIN_PROTOCOL_VERSIONS", "5,6")
         .env("PLUGIN_UNIX_SOCKET_DIR", directory.path())
@@ -95,7 +95,7 @@ async fn start(client: &Client) -> Started {
     assert_eq!(fields[4], "grpc");
     assert_eq!(fields.len(), 6);
     let certificate = CertificateDer::from(STANDARD_NO_PAD.decode(fields[5]).unwrap());
-    Started {
+    StartedProvider {
         process,
         socket: fields[3].to_owned(),
         certificate,
@@ -103,7 +103,7 @@ async fn start(client: &Client) -> Started {
     }
 }
 
-async fn connect(started: &Started, client: &Client) -> Result<Channel, tonic::transport::Error> {
+async fn connect(started: &StartedProvider, client: &ClientIdentity) -> Result<Channel, tonic::transport::Error> {
     let connector = client.connector(started.certificate.clone());
     let socket = started.socket.clone();
     Endpoint::from_static("http://localhost")
@@ -122,9 +122,9 @@ async fn connect(started: &Started, client: &Client) -> Result<Channel, tonic::t
 
 #[tokio::test]
 async fn terraform_connects_over_mutual_tls_and_can_end_the_process() {
-    let client = Client::new();
+    let client = ClientIdentity::new();
     let begun = Instant::now();
-    let mut started = start(&client).await;
+    let mut started = start_provider(&client).await;
     let channel = connect(&started, &client).await.unwrap();
 
     let schema = ProviderClient::new(channel.clone())
@@ -156,9 +156,9 @@ async fn terraform_connects_over_mutual_tls_and_can_end_the_process() {
 
 #[tokio::test]
 async fn another_certificate_is_refused() {
-    let client = Client::new();
-    let started = start(&client).await;
-    let stranger = Client::new();
+    let client = ClientIdentity::new();
+    let started = start_provider(&client).await;
+    let stranger = ClientIdentity::new();
     let refused = match connect(&started, &stranger).await {
         Err(_) => true,
         // TLS 1.3 lets the client believe that it is through until it hears otherwise.
@@ -175,8 +175,8 @@ async fn another_certificate_is_refused() {
 
 #[tokio::test]
 async fn an_interrupt_is_left_to_terraform() {
-    let client = Client::new();
-    let mut started = start(&client).await;
+    let client = ClientIdentity::new();
+    let mut started = start_provider(&client).await;
     let pid = started.process.id().unwrap().to_string();
     // Signals are handled as soon as the line is out; give the task its turn.
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -195,7 +195,11 @@ async fn an_interrupt_is_left_to_terraform() {
 
 #[tokio::test]
 async fn started_by_hand_the_binary_explains_that_it_is_a_plugin() {
-    let output = Command::new(BINARY).env_remove(COOKIE.0).output().await.unwrap();
+    let output = Command::new(PROVIDER_BINARY)
+        .env_remove(MAGIC_COOKIE.0)
+        .output()
+        .await
+        .unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(output.stdout.is_empty());
     let message = String::from_utf8(output.stderr).unwrap();
@@ -204,7 +208,7 @@ async fn started_by_hand_the_binary_explains_that_it_is_a_plugin() {
 
 #[tokio::test]
 async fn the_binary_prints_its_version() {
-    let output = Command::new(BINARY).arg("--version").output().await.unwrap();
+    let output = Command::new(PROVIDER_BINARY).arg("--version").output().await.unwrap();
     assert!(output.status.success());
     let line = String::from_utf8(output.stdout).unwrap();
     assert_eq!(
@@ -214,10 +218,10 @@ async fn the_binary_prints_its_version() {
 }
 
 #[tokio::test]
-async fn for_a_debugger_it_runs_until_interrupted() {
-    let mut process = Command::new(BINARY)
+async fn in_debug_mode_the_provider_runs_until_interrupted() {
+    let mut process = Command::new(PROVIDER_BINARY)
         .arg("--debug")
-        .env_remove(COOKIE.0)
+        .env_remove(MAGIC_COOKIE.0)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -257,12 +261,12 @@ async fn for_a_debugger_it_runs_until_interrupted() {
 }
 
 #[tokio::test]
-async fn it_does_not_outlive_terraform() {
+async fn the_provider_does_not_outlive_terraform() {
     let directory = tempfile::tempdir().unwrap();
     // The shell plays a Terraform that dies suddenly: it waits for a line, and exits.
     let mut shell = Command::new("sh")
-        .args(["-c", "\"$0\" & read -r line; echo $!", BINARY])
-        .env(COOKIE.0, COOKIE.1)
+        .args(["-c", "\"$0\" & read -r line; echo $!", PROVIDER_BINARY])
+        .env(MAGIC_COOKIE.0, MAGIC_COOKIE.1)
         .env("PLUGIN_UNIX_SOCKET_DIR", directory.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -8,21 +8,21 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::{
 use terraform_provider_etcd::plugin::value::Value;
 
 use crate::client::{Client, client_for, path_text, summaries};
-use crate::houses::{Houses, TENANT, Tenant, schema};
+use crate::write_only_provider::{TENANT_TYPE_NAME, TenantResource, WriteOnlyProvider, schema};
 
 /// Terraform: whether it leaves write-only values out, and what it would have in its state file.
-struct Terraform {
+struct SimulatedTerraform {
     client: Client,
-    knows: bool,
+    supports_write_only: bool,
     state: Value,
-    private: bytes::Bytes,
+    private_state: bytes::Bytes,
 }
 
-fn message(value: &Value) -> Option<pb::DynamicValue> {
+fn encode_resource(value: &Value) -> Option<pb::DynamicValue> {
     Some(encode(value, &attributes_type(&schema().attributes)).unwrap())
 }
 
-fn value(message: Option<&pb::DynamicValue>) -> Value {
+fn decode_resource(message: Option<&pb::DynamicValue>) -> Value {
     decode(message.expect("a value"), &attributes_type(&schema().attributes)).unwrap()
 }
 
@@ -31,16 +31,16 @@ fn config(place: &str, rooms: &[&str], note: &str) -> Value {
     let room = |name: &&str| ((*name).to_owned(), Value::object([("size", Value::Null)]));
     let rooms = Value::Map(rooms.iter().map(room).collect());
     let place = Value::object([("name", place.into()), ("rooms", rooms), ("key", "hush".into())]);
-    value(message(&Value::object([("place", place), ("note", note.into())])).as_ref())
+    decode_resource(encode_resource(&Value::object([("place", place), ("note", note.into())])).as_ref())
 }
 
-impl Terraform {
-    async fn new(knows: bool) -> Self {
+impl SimulatedTerraform {
+    async fn new(supports_write_only: bool) -> Self {
         let mut all = Self {
-            client: client_for(Houses(vec![Box::new(Tenant)])).await,
-            knows,
+            client: client_for(WriteOnlyProvider(vec![Box::new(TenantResource)])).await,
+            supports_write_only,
             state: Value::Null,
-            private: bytes::Bytes::new(),
+            private_state: bytes::Bytes::new(),
         };
         let request = configure_provider::Request {
             client_capabilities: all.capabilities(),
@@ -51,23 +51,23 @@ impl Terraform {
     }
 
     fn capabilities(&self) -> Option<pb::ClientCapabilities> {
-        self.knows.then(|| pb::ClientCapabilities {
+        self.supports_write_only.then(|| pb::ClientCapabilities {
             write_only_attributes_allowed: true,
             ..Default::default()
         })
     }
 
     /// Continues with the same state in a new process.
-    async fn again(self) -> Self {
+    async fn with_new_provider_process(self) -> Self {
         Self {
             state: self.state,
-            private: self.private,
-            ..Self::new(self.knows).await
+            private_state: self.private_state,
+            ..Self::new(self.supports_write_only).await
         }
     }
 
-    fn check(&self, value: &Value) {
-        if self.knows {
+    fn assert_write_only_is_null(&self, value: &Value) {
+        if self.supports_write_only {
             assert!(value.entry("place").is_null(), "what is write-only is null");
         }
     }
@@ -80,69 +80,69 @@ impl Terraform {
                 proposed.set_entry(name, self.state.entry(name).clone());
             }
         }
-        if self.knows && !config.is_null() {
+        if self.supports_write_only && !config.is_null() {
             proposed.set_entry("place", Value::Null);
         }
         let request = plan_resource_change::Request {
-            type_name: TENANT.into(),
-            prior_state: message(&self.state),
-            proposed_new_state: message(&proposed),
-            config: message(config),
-            prior_private: self.private.clone(),
+            type_name: TENANT_TYPE_NAME.into(),
+            prior_state: encode_resource(&self.state),
+            proposed_new_state: encode_resource(&proposed),
+            config: encode_resource(config),
+            prior_private: self.private_state.clone(),
             client_capabilities: self.capabilities(),
             ..Default::default()
         };
         let answer = self.client.plan_resource_change(request).await.unwrap().into_inner();
         assert_eq!(answer.diagnostics, []);
-        self.check(&value(answer.planned_state.as_ref()));
+        self.assert_write_only_is_null(&decode_resource(answer.planned_state.as_ref()));
         answer
     }
 
     async fn apply(&mut self, config: &Value, plan: plan_resource_change::Response) {
-        let planned = value(plan.planned_state.as_ref());
+        let planned = decode_resource(plan.planned_state.as_ref());
         let request = apply_resource_change::Request {
-            type_name: TENANT.into(),
-            prior_state: message(&self.state),
-            planned_state: message(&planned),
-            config: message(config),
+            type_name: TENANT_TYPE_NAME.into(),
+            prior_state: encode_resource(&self.state),
+            planned_state: encode_resource(&planned),
+            config: encode_resource(config),
             planned_private: plan.planned_private,
             ..Default::default()
         };
         let answer = self.client.apply_resource_change(request).await.unwrap().into_inner();
         assert_eq!(answer.diagnostics, []);
-        self.state = value(answer.new_state.as_ref());
-        self.private = answer.private;
+        self.state = decode_resource(answer.new_state.as_ref());
+        self.private_state = answer.private;
         if !planned.is_null() {
             let (revision, now) = (planned.entry("place_revision"), self.state.entry("place_revision"));
             assert!(revision.is_unknown() || revision == now, "as planned");
-            self.check(&self.state);
+            self.assert_write_only_is_null(&self.state);
         }
     }
 
-    async fn changes(&mut self, config: &Value) {
+    async fn plan_and_apply(&mut self, config: &Value) {
         let plan = self.plan(config).await;
         self.apply(config, plan).await;
     }
 
     async fn refresh(&mut self) -> Vec<pb::Diagnostic> {
         let request = read_resource::Request {
-            type_name: TENANT.into(),
-            current_state: message(&self.state),
-            private: self.private.clone(),
+            type_name: TENANT_TYPE_NAME.into(),
+            current_state: encode_resource(&self.state),
+            private: self.private_state.clone(),
             client_capabilities: self.capabilities(),
             ..Default::default()
         };
         let answer = self.client.read_resource(request).await.unwrap().into_inner();
-        self.state = value(answer.new_state.as_ref());
-        self.private = answer.private;
-        self.check(&self.state);
+        self.state = decode_resource(answer.new_state.as_ref());
+        self.private_state = answer.private;
+        self.assert_write_only_is_null(&self.state);
         answer.diagnostics
     }
 
     /// Reads a state file of the version before, or of this one.
-    async fn read_state(&mut self, json: serde_json::Value) {
+    async fn upgrade_state(&mut self, json: serde_json::Value) {
         let request = upgrade_resource_state::Request {
-            type_name: TENANT.into(),
+            type_name: TENANT_TYPE_NAME.into(),
             version: 0,
             raw_state: Some(pb::RawState {
                 json: serde_json::to_vec(&json).unwrap().into(),
@@ -151,17 +151,17 @@ impl Terraform {
         };
         let answer = self.client.upgrade_resource_state(request).await.unwrap().into_inner();
         assert_eq!(answer.diagnostics, []);
-        self.state = value(answer.upgraded_state.as_ref());
-        self.check(&self.state);
+        self.state = decode_resource(answer.upgraded_state.as_ref());
+        self.assert_write_only_is_null(&self.state);
     }
 
-    async fn nothing_to_do(&mut self, config: &Value) {
+    async fn assert_empty_plan(&mut self, config: &Value) {
         let plan = self.plan(config).await;
-        assert_eq!(value(plan.planned_state.as_ref()), self.state);
+        assert_eq!(decode_resource(plan.planned_state.as_ref()), self.state);
     }
 
-    async fn destroys(&mut self) {
-        self.changes(&Value::Null).await;
+    async fn destroy(&mut self) {
+        self.plan_and_apply(&Value::Null).await;
         assert!(self.state.is_null());
     }
 }
@@ -175,7 +175,7 @@ fn previous_state() -> serde_json::Value {
 
 #[tokio::test]
 async fn the_schema_marks_the_attribute_as_write_only() {
-    let mut terraform = Terraform::new(true).await;
+    let mut terraform = SimulatedTerraform::new(true).await;
     let request = get_provider_schema::Request {};
     let schemas = terraform
         .client
@@ -183,7 +183,7 @@ async fn the_schema_marks_the_attribute_as_write_only() {
         .await
         .unwrap()
         .into_inner();
-    let block = schemas.resource_schemas[TENANT].block.clone().unwrap();
+    let block = schemas.resource_schemas[TENANT_TYPE_NAME].block.clone().unwrap();
     let write_only: Vec<&str> = block
         .attributes
         .iter()
@@ -194,26 +194,26 @@ async fn the_schema_marks_the_attribute_as_write_only() {
 }
 
 #[tokio::test]
-async fn a_life_with_either_terraform() {
+async fn the_lifecycle_works_with_and_without_write_only_support() {
     for knows in [true, false] {
-        let mut terraform = Terraform::new(knows).await;
+        let mut terraform = SimulatedTerraform::new(knows).await;
         let first = config("main", &["a"], "n");
-        terraform.changes(&first).await;
+        terraform.plan_and_apply(&first).await;
         assert_eq!(terraform.state.entry("seen"), &"main with 1".into());
         let revision = terraform.state.entry("place_revision").clone();
         assert!(revision.as_str().is_some_and(|text| text.starts_with("main, 1 room, ")));
         assert_eq!(terraform.state.at_path(&["place", "key"]), &Value::Null);
 
-        let mut terraform = terraform.again().await;
-        terraform.nothing_to_do(&first).await;
+        let mut terraform = terraform.with_new_provider_process().await;
+        terraform.assert_empty_plan(&first).await;
         assert_eq!(terraform.refresh().await, []);
-        terraform.nothing_to_do(&first).await;
+        terraform.assert_empty_plan(&first).await;
 
         // Another place is a change, and shows as one; another note is not one of the place.
-        let mut terraform = terraform.again().await;
+        let mut terraform = terraform.with_new_provider_process().await;
         let second = config("main", &["a", "b"], "n");
         let plan = terraform.plan(&second).await;
-        let planned = value(plan.planned_state.as_ref());
+        let planned = decode_resource(plan.planned_state.as_ref());
         assert!(
             planned
                 .entry("place_revision")
@@ -222,42 +222,45 @@ async fn a_life_with_either_terraform() {
         );
         assert_eq!(plan.requires_replace, []);
         let plan = terraform.plan(&config("main", &["a"], "other")).await;
-        assert_eq!(value(plan.planned_state.as_ref()).entry("place_revision"), &revision);
+        assert_eq!(
+            decode_resource(plan.planned_state.as_ref()).entry("place_revision"),
+            &revision
+        );
 
         // Saved, and applied by another process.
         let plan = terraform.plan(&second).await;
-        let mut terraform = terraform.again().await;
+        let mut terraform = terraform.with_new_provider_process().await;
         terraform.apply(&second, plan).await;
         assert_eq!(terraform.state.entry("seen"), &"main with 2".into());
-        terraform.nothing_to_do(&second).await;
+        terraform.assert_empty_plan(&second).await;
 
         let own = terraform
-            .private
+            .private_state
             .split(|byte| *byte == b'\n')
             .next_back()
             .unwrap()
             .to_vec();
         assert_eq!(own, b"cru");
-        let back = [&terraform.private[..terraform.private.len() - 3], b"cr"].concat();
-        let mut terraform = Terraform {
-            private: back.into(),
-            ..terraform.again().await
+        let back = [&terraform.private_state[..terraform.private_state.len() - 3], b"cr"].concat();
+        let mut terraform = SimulatedTerraform {
+            private_state: back.into(),
+            ..terraform.with_new_provider_process().await
         };
-        terraform.destroys().await;
+        terraform.destroy().await;
     }
 }
 
 #[tokio::test]
 async fn changes_of_the_value_can_be_ignored() {
-    let mut terraform = Terraform::new(true).await;
-    terraform.changes(&config("main", &["a"], "n")).await;
+    let mut terraform = SimulatedTerraform::new(true).await;
+    terraform.plan_and_apply(&config("main", &["a"], "n")).await;
     let revision = terraform.state.entry("place_revision").clone();
     // For `ignore_changes` Terraform puts what the state has into the configuration.
     let mut ignoring = config("main", &["a", "b"], "n");
     ignoring.set_entry("place", Value::Null);
-    terraform.nothing_to_do(&ignoring).await;
+    terraform.assert_empty_plan(&ignoring).await;
     ignoring.set_entry("note", "other");
-    terraform.changes(&ignoring).await;
+    terraform.plan_and_apply(&ignoring).await;
     assert_eq!(terraform.state.entry("seen"), &"main with 1".into());
     assert_eq!(terraform.state.entry("place_revision"), &revision);
 }
@@ -265,8 +268,8 @@ async fn changes_of_the_value_can_be_ignored() {
 #[tokio::test]
 async fn a_replacement_names_an_attribute_that_terraform_sees() {
     for (knows, paths) in [(true, ["place_revision"]), (false, [".place"])] {
-        let mut terraform = Terraform::new(knows).await;
-        terraform.changes(&config("main", &["a"], "n")).await;
+        let mut terraform = SimulatedTerraform::new(knows).await;
+        terraform.plan_and_apply(&config("main", &["a"], "n")).await;
         let plan = terraform.plan(&config("main", &["a", "b"], "move")).await;
         let found: Vec<String> = plan.requires_replace.iter().map(path_text).collect();
         assert_eq!(found[0].trim_start_matches('.'), paths[0].trim_start_matches('.'));
@@ -274,40 +277,40 @@ async fn a_replacement_names_an_attribute_that_terraform_sees() {
 }
 
 #[tokio::test]
-async fn a_state_of_the_version_before_goes_on() {
+async fn a_state_of_the_previous_version_keeps_working() {
     for knows in [true, false] {
         let first = config("main", &["a"], "n");
         for refresh in [true, false] {
-            let mut terraform = Terraform::new(knows).await;
-            terraform.private = b"cr".as_slice().into();
-            terraform.read_state(previous_state()).await;
-            terraform.read_state(json(&terraform.state)).await;
+            let mut terraform = SimulatedTerraform::new(knows).await;
+            terraform.private_state = b"cr".as_slice().into();
+            terraform.upgrade_state(previous_state()).await;
+            terraform.upgrade_state(state_as_json(&terraform.state)).await;
             if refresh {
-                terraform.private = b"c".as_slice().into();
+                terraform.private_state = b"c".as_slice().into();
                 terraform.refresh().await;
             }
             if knows {
                 assert_eq!(terraform.state.entry("place_carried").is_null(), refresh);
-                terraform.nothing_to_do(&first).await;
+                terraform.assert_empty_plan(&first).await;
             }
             // A destroy without a refresh, by another process.
-            let mut gone = Terraform {
+            let mut gone = SimulatedTerraform {
                 state: terraform.state.clone(),
-                private: terraform.private.clone(),
-                ..Terraform::new(knows).await
+                private_state: terraform.private_state.clone(),
+                ..SimulatedTerraform::new(knows).await
             };
-            gone.destroys().await;
+            gone.destroy().await;
             // A change.
-            terraform.changes(&config("main", &["a", "b"], "n")).await;
+            terraform.plan_and_apply(&config("main", &["a", "b"], "n")).await;
             assert_eq!(terraform.state.entry("seen"), &"main with 2".into());
             assert!(terraform.state.entry("place_carried").is_null());
-            terraform.nothing_to_do(&config("main", &["a", "b"], "n")).await;
+            terraform.assert_empty_plan(&config("main", &["a", "b"], "n")).await;
         }
     }
 }
 
 /// A state as a state file has it.
-fn json(state: &Value) -> serde_json::Value {
+fn state_as_json(state: &Value) -> serde_json::Value {
     terraform_provider_etcd::plugin::value::from_value(state).unwrap()
 }
 
@@ -315,22 +318,22 @@ fn json(state: &Value) -> serde_json::Value {
 async fn another_terraform_takes_over_the_state() {
     let first = config("main", &["a"], "n");
     for knows in [true, false] {
-        let mut terraform = Terraform::new(knows).await;
-        terraform.changes(&first).await;
-        let (state, private) = (json(&terraform.state), terraform.private.clone());
-        let mut other = Terraform::new(!knows).await;
-        other.private = private;
-        other.read_state(state).await;
+        let mut terraform = SimulatedTerraform::new(knows).await;
+        terraform.plan_and_apply(&first).await;
+        let (state, private) = (state_as_json(&terraform.state), terraform.private_state.clone());
+        let mut other = SimulatedTerraform::new(!knows).await;
+        other.private_state = private;
+        other.upgrade_state(state).await;
         assert_eq!(other.refresh().await, []);
-        other.nothing_to_do(&first).await;
+        other.assert_empty_plan(&first).await;
         assert_eq!(other.state.entry("place").is_null(), !knows);
     }
 }
 
 #[tokio::test]
-async fn a_replacement_deletes_the_old_one_by_what_it_was() {
-    let mut terraform = Terraform::new(true).await;
-    terraform.changes(&config("old", &["a"], "n")).await;
+async fn a_replacement_deletes_the_old_object_with_its_old_value() {
+    let mut terraform = SimulatedTerraform::new(true).await;
+    terraform.plan_and_apply(&config("old", &["a"], "n")).await;
     terraform.refresh().await;
     let wanted = config("new", &["a", "b"], "n");
     let first = terraform.plan(&wanted).await;
@@ -338,24 +341,24 @@ async fn a_replacement_deletes_the_old_one_by_what_it_was() {
     // Terraform plans again, as for a create, with what that plan gave.
     let old = terraform.state.clone();
     terraform.state = Value::Null;
-    terraform.private = first.planned_private;
+    terraform.private_state = first.planned_private;
     let create = terraform.plan(&wanted).await;
     terraform.state = old;
     let delete = plan_resource_change::Response {
-        planned_state: message(&Value::Null),
+        planned_state: encode_resource(&Value::Null),
         ..create.clone()
     };
     terraform.apply(&Value::Null, delete).await;
     terraform.apply(&wanted, create).await;
     assert_eq!(terraform.state.entry("seen"), &"new with 2".into());
-    terraform.nothing_to_do(&wanted).await;
+    terraform.assert_empty_plan(&wanted).await;
 }
 
 #[tokio::test]
 async fn an_import_is_remembered_and_has_a_configuration() {
-    let mut terraform = Terraform::new(true).await;
+    let mut terraform = SimulatedTerraform::new(true).await;
     let request = import_resource_state::Request {
-        type_name: TENANT.into(),
+        type_name: TENANT_TYPE_NAME.into(),
         id: "main".into(),
         client_capabilities: terraform.capabilities(),
         ..Default::default()
@@ -368,13 +371,13 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         .into_inner();
     let imported = &answer.imported_resources[0];
     assert!(imported.identity.is_some());
-    terraform.state = value(imported.state.as_ref());
-    terraform.private = imported.private.clone();
-    terraform.check(&terraform.state);
+    terraform.state = decode_resource(imported.state.as_ref());
+    terraform.private_state = imported.private.clone();
+    terraform.assert_write_only_is_null(&terraform.state);
     assert_eq!(terraform.refresh().await, []);
     let request = generate_resource_config::Request {
-        type_name: TENANT.into(),
-        state: message(&terraform.state),
+        type_name: TENANT_TYPE_NAME.into(),
+        state: encode_resource(&terraform.state),
     };
     let answer = terraform
         .client
@@ -382,7 +385,7 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         .await
         .unwrap()
         .into_inner();
-    let generated = value(answer.config.as_ref());
+    let generated = decode_resource(answer.config.as_ref());
     assert_eq!(generated.at_path(&["place", "name"]), &"main".into());
     assert!(generated.entry("place_revision").is_null());
 }
@@ -390,18 +393,18 @@ async fn an_import_is_remembered_and_has_a_configuration() {
 #[tokio::test]
 async fn a_lost_value_comes_from_the_configuration() {
     let first = config("main", &["a"], "n");
-    let mut terraform = Terraform::new(true).await;
-    terraform.changes(&first).await;
-    terraform.private = bytes::Bytes::new();
+    let mut terraform = SimulatedTerraform::new(true).await;
+    terraform.plan_and_apply(&first).await;
+    terraform.private_state = bytes::Bytes::new();
     let said = terraform.refresh().await;
     assert_eq!(summaries(&said), ["houses_tenant: the state lacks place"]);
 
     // A destroy has no configuration.
     let request = plan_resource_change::Request {
-        type_name: TENANT.into(),
-        prior_state: message(&terraform.state),
-        proposed_new_state: message(&Value::Null),
-        config: message(&Value::Null),
+        type_name: TENANT_TYPE_NAME.into(),
+        prior_state: encode_resource(&terraform.state),
+        proposed_new_state: encode_resource(&Value::Null),
+        config: encode_resource(&Value::Null),
         ..Default::default()
     };
     let answer = terraform
@@ -414,11 +417,11 @@ async fn a_lost_value_comes_from_the_configuration() {
 
     let plan = terraform.plan(&first).await;
     assert_ne!(
-        value(plan.planned_state.as_ref()),
+        decode_resource(plan.planned_state.as_ref()),
         terraform.state,
         "there is something to do"
     );
     terraform.apply(&first, plan).await;
-    terraform.nothing_to_do(&first).await;
+    terraform.assert_empty_plan(&first).await;
     assert_eq!(terraform.refresh().await, []);
 }

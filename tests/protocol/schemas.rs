@@ -6,10 +6,10 @@ use serde_json::{Value as Json, json};
 use terraform_provider_etcd::plugin::service::Service;
 use terraform_provider_etcd::provider::provider;
 
-use crate::terraform::{Workspace, text};
+use crate::terraform::{Workspace, combined_output};
 
 /// Their `cluster` is write-only from schema version 1 of `etcd_member` on.
-const WRITE_ONLY: [&str; 7] = [
+const WRITE_ONLY_CLUSTER_RESOURCES: [&str; 7] = [
     "member",
     "k3s_server",
     "auth",
@@ -20,7 +20,7 @@ const WRITE_ONLY: [&str; 7] = [
 ];
 
 /// What would break a configuration, as paths with their reasons.
-fn breaks(at: &str, old: &Json, new: &Json) -> Vec<String> {
+fn breaking_changes(at: &str, old: &Json, new: &Json) -> Vec<String> {
     let Some(parts) = old.as_object() else {
         return Vec::new();
     };
@@ -58,16 +58,16 @@ fn breaks(at: &str, old: &Json, new: &Json) -> Vec<String> {
     found.extend(
         parts
             .iter()
-            .flat_map(|(name, part)| breaks(&format!("{at}.{name}"), part, &new[name])),
+            .flat_map(|(name, part)| breaking_changes(&format!("{at}.{name}"), part, &new[name])),
     );
     found
 }
 
 #[test]
-fn each_kind_of_break_is_found() {
+fn each_kind_of_breaking_change_is_found() {
     let of = |attribute: Json| json!({ "attributes": { "a": attribute } });
     let old = of(json!({ "type": "string", "optional": true }));
-    assert_eq!(breaks("", &old, &old), [""; 0]);
+    assert_eq!(breaking_changes("", &old, &old), [""; 0]);
     for new in [
         Json::Null,
         json!({ "type": "number", "optional": true }),
@@ -76,7 +76,7 @@ fn each_kind_of_break_is_found() {
         json!({ "type": "string", "optional": true, "sensitive": true }),
         json!({ "type": "string", "optional": true, "write_only": true }),
     ] {
-        assert_eq!(breaks("", &old, &of(new.clone())).len(), 1, "{new}");
+        assert_eq!(breaking_changes("", &old, &of(new.clone())).len(), 1, "{new}");
     }
 }
 
@@ -86,12 +86,12 @@ async fn the_schema_has_all_that_a_release_had() {
         return;
     };
     let source = "terraform {\n required_providers { etcd = { source = \"crossnet/etcd\" } }\n}\n";
-    std::fs::write(workspace.folder.path().join("main.tf"), source).unwrap();
+    std::fs::write(workspace.dir.path().join("main.tf"), source).unwrap();
     // Terraform lists actions and list resources from 1.14 on.
     let printed = workspace
         .run_terraform_version("1.15", &["providers", "schema", "-json"])
         .await;
-    let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", text(&printed)));
+    let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", combined_output(&printed)));
     for release in [
         "schema-0",
         "schema-1",
@@ -107,10 +107,10 @@ async fn the_schema_has_all_that_a_release_had() {
         let old: Json = serde_json::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
         let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
         assert!(of_provider(&old)["resource_schemas"]["etcd_member"].is_object());
-        let mut found = breaks("", &of_provider(&old), &of_provider(&now));
+        let mut found = breaking_changes("", &of_provider(&old), &of_provider(&now));
         let is_excepted = |one: &str| {
             let of_cluster = |name| one.starts_with(&format!(".resource_schemas.etcd_{name}.block.attributes.cluster"));
-            release == "schema-0" && WRITE_ONLY.iter().any(of_cluster)
+            release == "schema-0" && WRITE_ONLY_CLUSTER_RESOURCES.iter().any(of_cluster)
         };
         found.retain(|one| !is_excepted(one));
         assert!(found.is_empty(), "{release}: {found:#?}");

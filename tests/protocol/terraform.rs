@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fake_provider::FakeProvider;
 
-const SOURCE: &str = "example/things";
+const PROVIDER_SOURCE: &str = "example/things";
 
 /// The Terraform that `tests/setup` installs, or else the one on the PATH.
-fn program(minor: &str) -> PathBuf {
-    let installed = etcd_lab::cache_folder().join(format!("terraform/{minor}/terraform"));
+fn terraform_binary(minor: &str) -> PathBuf {
+    let installed = etcd_lab::cache_dir().join(format!("terraform/{minor}/terraform"));
     if installed.exists() {
         installed
     } else {
@@ -28,53 +28,57 @@ fn program(minor: &str) -> PathBuf {
 
 /// A folder with a configuration, and the provider running beside it.
 pub(crate) struct Workspace {
-    pub folder: tempfile::TempDir,
-    reattach: String,
-    _ending: tokio_util::sync::DropGuard,
+    pub dir: tempfile::TempDir,
+    reattach_json: String,
+    _shutdown_guard: tokio_util::sync::DropGuard,
 }
 
 impl Workspace {
     /// `None` where there is no Terraform.
     async fn new() -> Option<Self> {
-        Self::with_provider(SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
+        Self::with_provider(PROVIDER_SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
     }
 
     /// The same with another provider.
     pub(crate) async fn with_provider(source: &str, service: Service) -> Option<Self> {
-        let there = Command::new(program("1.11")).arg("-help").output().await.is_ok();
-        if !etcd_lab::needs::has("terraform", there) {
+        let there = Command::new(terraform_binary("1.11"))
+            .arg("-help")
+            .output()
+            .await
+            .is_ok();
+        if !etcd_lab::needs::prerequisite("terraform", there) {
             return None;
         }
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let listen = ListenConfig::Unix {
-            directory: Some(folder.path().into()),
+            directory: Some(dir.path().into()),
             group: None,
         };
         let listener = Listener::bind(&listen).await.unwrap();
-        let reattach = listener.address().reattach_config(source, std::process::id());
+        let reattach_json = listener.address().reattach_config(source, std::process::id());
         let ending = CancellationToken::new();
         tokio::spawn(server::run(service, listener.connections(None), ending.clone()));
         Some(Self {
-            folder,
-            reattach,
-            _ending: ending.drop_guard(),
+            dir,
+            reattach_json,
+            _shutdown_guard: ending.drop_guard(),
         })
     }
 
-    fn write(&self, resource: &str) {
-        let head = format!("terraform {{\n required_providers {{ things = {{ source = {SOURCE:?} }} }}\n}}\n");
-        std::fs::write(self.folder.path().join("main.tf"), head + resource).unwrap();
+    fn write_config(&self, resource: &str) {
+        let head = format!("terraform {{\n required_providers {{ things = {{ source = {PROVIDER_SOURCE:?} }} }}\n}}\n");
+        std::fs::write(self.dir.path().join("main.tf"), head + resource).unwrap();
     }
 
-    pub(crate) async fn terraform(&self, arguments: &[&str]) -> Output {
+    pub(crate) async fn run_terraform(&self, arguments: &[&str]) -> Output {
         self.run_terraform_version("1.11", arguments).await
     }
 
     pub(crate) async fn run_terraform_version(&self, minor: &str, arguments: &[&str]) -> Output {
-        Command::new(program(minor))
+        Command::new(terraform_binary(minor))
             .args(arguments)
-            .current_dir(self.folder.path())
-            .env("TF_REATTACH_PROVIDERS", &self.reattach)
+            .current_dir(self.dir.path())
+            .env("TF_REATTACH_PROVIDERS", &self.reattach_json)
             .env("TF_CLI_CONFIG_FILE", Path::new("/dev/null"))
             .env("TF_IN_AUTOMATION", "1")
             .env("CHECKPOINT_DISABLE", "1")
@@ -84,19 +88,19 @@ impl Workspace {
     }
 
     async fn apply(&self) -> String {
-        text(
+        combined_output(
             &self
-                .terraform(&["apply", "-auto-approve", "-no-color", "-input=false"])
+                .run_terraform(&["apply", "-auto-approve", "-no-color", "-input=false"])
                 .await,
         )
     }
 
     fn state(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("terraform.tfstate")).unwrap()
+        std::fs::read_to_string(self.dir.path().join("terraform.tfstate")).unwrap()
     }
 }
 
-pub(crate) fn text(output: &Output) -> String {
+pub(crate) fn combined_output(output: &Output) -> String {
     format!(
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
@@ -105,7 +109,7 @@ pub(crate) fn text(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn terraform_makes_changes_and_destroys() {
+async fn terraform_creates_updates_and_destroys_a_resource() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };
@@ -127,31 +131,35 @@ async fn terraform_makes_changes_and_destroys() {
             "#
         )
     };
-    workspace.write(&resource(""));
+    workspace.write_config(&resource(""));
     let applied = workspace.apply().await;
     assert!(applied.contains("1 added, 0 changed, 0 destroyed"), "{applied}");
     assert!(applied.contains("half = 4"), "{applied}");
     assert!(!workspace.state().contains("hush-hush"));
 
-    let again = workspace.terraform(&["plan", "-detailed-exitcode", "-no-color"]).await;
-    assert_eq!(again.status.code(), Some(0), "{}", text(&again));
+    let again = workspace
+        .run_terraform(&["plan", "-detailed-exitcode", "-no-color"])
+        .await;
+    assert_eq!(again.status.code(), Some(0), "{}", combined_output(&again));
 
-    workspace.write(&resource("size = 0.1"));
+    workspace.write_config(&resource("size = 0.1"));
     let changed = workspace.apply().await;
     assert!(changed.contains("0 added, 1 changed, 0 destroyed"), "{changed}");
-    let again = workspace.terraform(&["plan", "-detailed-exitcode", "-no-color"]).await;
-    assert_eq!(again.status.code(), Some(0), "{}", text(&again));
+    let again = workspace
+        .run_terraform(&["plan", "-detailed-exitcode", "-no-color"])
+        .await;
+    assert_eq!(again.status.code(), Some(0), "{}", combined_output(&again));
 
-    let replaced = text(
+    let replaced = combined_output(
         &workspace
-            .terraform(&["apply", "-auto-approve", "-no-color", "-var=name=two"])
+            .run_terraform(&["apply", "-auto-approve", "-no-color", "-var=name=two"])
             .await,
     );
     assert!(replaced.contains("1 added, 0 changed, 1 destroyed"), "{replaced}");
 
-    let destroyed = text(
+    let destroyed = combined_output(
         &workspace
-            .terraform(&["destroy", "-auto-approve", "-no-color", "-var=name=two"])
+            .run_terraform(&["destroy", "-auto-approve", "-no-color", "-var=name=two"])
             .await,
     );
     assert!(destroyed.contains("1 destroyed"), "{destroyed}");
@@ -163,17 +171,17 @@ async fn terraform_shows_errors_where_they_belong() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };
-    workspace.write("resource \"things_thing\" \"this\" {\n name = \"half\"\n}\n");
+    workspace.write_config("resource \"things_thing\" \"this\" {\n name = \"half\"\n}\n");
     let applied = workspace.apply().await;
     assert!(applied.contains("Only half made"), "{applied}");
     assert!(applied.contains("name = \"half\""), "the line is shown: {applied}");
     assert!(workspace.state().contains("half-made"), "what was reached is kept");
 
-    workspace.write("resource \"things_thing\" \"other\" {\n name = \"panic\"\n}\n");
+    workspace.write_config("resource \"things_thing\" \"other\" {\n name = \"panic\"\n}\n");
     let applied = workspace.apply().await;
     assert!(applied.contains("internal error in the provider"), "{applied}");
 
-    workspace.write("output \"half\" {\n value = provider::things::half(7)\n}\n");
+    workspace.write_config("output \"half\" {\n value = provider::things::half(7)\n}\n");
     let applied = workspace.apply().await;
     assert!(applied.contains("it must be even"), "{applied}");
 }
@@ -183,9 +191,9 @@ async fn server_messages_cannot_control_the_terminal() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };
-    workspace.write("resource \"things_thing\" \"this\" {\n name = \"liar\"\n}\n");
+    workspace.write_config("resource \"things_thing\" \"this\" {\n name = \"liar\"\n}\n");
     let applied = workspace.apply().await;
-    let shown = text(&workspace.terraform(&["show", "-no-color"]).await);
+    let shown = combined_output(&workspace.run_terraform(&["show", "-no-color"]).await);
     for seen in [&applied, &shown] {
         let acts = |character: char| matches!(character, '\u{0}'..='\u{8}' | '\u{b}'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{200b}' | '\u{202e}');
         assert!(!seen.contains(acts), "{seen:?}");
@@ -201,11 +209,11 @@ async fn server_messages_cannot_control_the_terminal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn terraform_imports() {
+async fn terraform_imports_a_resource() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };
-    workspace.write(
+    workspace.write_config(
         "import {\n to = things_thing.this\n id = \"one\"\n}\nresource \"things_thing\" \"this\" {\n name = \"one\"\n}\n",
     );
     let applied = workspace.apply().await;
@@ -213,7 +221,7 @@ async fn terraform_imports() {
 }
 
 /// The lines of a plan that forms a cluster of so many servers: of its members, and of all.
-async fn lines(servers: usize) -> Option<(usize, usize)> {
+async fn plan_line_counts(servers: usize) -> Option<(usize, usize)> {
     let source = "example/etcd";
     let workspace = Workspace::with_provider(source, Service::new(Arc::new(provider()))).await?;
     let text = format!(
@@ -242,8 +250,8 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
         }}
         "#
     );
-    std::fs::write(workspace.folder.path().join("main.tf"), text).unwrap();
-    let plan = successful_plan_output(&workspace.terraform(&["plan", "-no-color", "-input=false"]).await);
+    std::fs::write(workspace.dir.path().join("main.tf"), text).unwrap();
+    let plan = successful_plan_output(&workspace.run_terraform(&["plan", "-no-color", "-input=false"]).await);
     let members = plan.split("\n  # ").filter(|block| block.starts_with("etcd_member."));
     let members: Vec<usize> = members
         .map(|block| block.split("\n    }\n").next().unwrap_or_default().lines().count())
@@ -257,8 +265,8 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
 }
 
 fn successful_plan_output(output: &Output) -> String {
-    assert!(output.status.success(), "{}", text(output));
-    text(output)
+    assert!(output.status.success(), "{}", combined_output(output));
+    combined_output(output)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,7 +274,7 @@ async fn a_plan_grows_with_the_number_of_servers() {
     let mut of_members = Vec::new();
     let mut of_all = Vec::new();
     for servers in [3, 5, 7] {
-        let Some((members, all)) = lines(servers).await else {
+        let Some((members, all)) = plan_line_counts(servers).await else {
             return;
         };
         of_members.push(members / servers);

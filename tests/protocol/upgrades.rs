@@ -1,6 +1,6 @@
 //! States that earlier releases wrote, in `states/<version>`: nothing of them is lost, and their plan disturbs nothing.
 //!
-//! `upgrades::an_older_provider_is_followed` of the acceptance tests writes such a folder.
+//! `upgrades::a_cluster_of_an_older_provider_is_upgraded` of the acceptance tests writes such a folder.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use terraform_provider_etcd::plugin::value::{Value, from_value};
 use terraform_provider_etcd::provider::provider;
 
 use crate::client::{client_for, summaries};
-use crate::terraform::{Workspace, text};
+use crate::terraform::{Workspace, combined_output};
 
-fn states() -> Vec<PathBuf> {
+fn state_fixture_dirs() -> Vec<PathBuf> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states");
     let found = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let found: Vec<PathBuf> = found.collect();
@@ -27,13 +27,13 @@ fn states() -> Vec<PathBuf> {
 }
 
 /// The paths of the values that `before` has and `after` lacks.
-fn lost(at: &str, before: &Json, after: &Json) -> Vec<String> {
+fn lost_value_paths(at: &str, before: &Json, after: &Json) -> Vec<String> {
     match (before, after) {
         (Json::Null, _) => Vec::new(),
         (Json::Object(before), Json::Object(_)) => {
             let parts = before.iter();
             parts
-                .flat_map(|(name, part)| lost(&format!("{at}.{name}"), part, &after[name]))
+                .flat_map(|(name, part)| lost_value_paths(&format!("{at}.{name}"), part, &after[name]))
                 .collect()
         }
         (before, after) if before == after => Vec::new(),
@@ -45,7 +45,7 @@ fn lost(at: &str, before: &Json, after: &Json) -> Vec<String> {
 async fn nothing_of_an_older_state_is_lost() {
     let provider = provider();
     let mut client = client_for(self::provider()).await;
-    for folder in states() {
+    for folder in state_fixture_dirs() {
         let state = std::fs::read_to_string(folder.join("terraform.tfstate")).unwrap();
         let state: Json = serde_json::from_str(&state).unwrap();
         let mut kinds = 0;
@@ -87,7 +87,7 @@ async fn nothing_of_an_older_state_is_lost() {
                     );
                     after["cluster"] = instance["attributes"]["cluster"].clone();
                 }
-                let lost = lost(name, &instance["attributes"], &after);
+                let lost = lost_value_paths(name, &instance["attributes"], &after);
                 assert!(lost.is_empty(), "{}: {lost:?}", folder.display());
             }
         }
@@ -103,18 +103,18 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
             .unwrap()
             .contains("machine_revision")
     };
-    for folder in states().into_iter().filter(|folder| !needs_servers(folder)) {
+    for folder in state_fixture_dirs().into_iter().filter(|folder| !needs_servers(folder)) {
         let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await
         else {
             return;
         };
         for file in ["main.tf", "terraform.tfstate"] {
-            std::fs::copy(folder.join(file), workspace.folder.path().join(file)).unwrap();
+            std::fs::copy(folder.join(file), workspace.dir.path().join(file)).unwrap();
         }
         // No server is there to be looked at.
         let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
-        let plan = workspace.terraform(&plan).await;
-        let said = format!("{}: {}", folder.display(), text(&plan));
+        let plan = workspace.run_terraform(&plan).await;
+        let said = format!("{}: {}", folder.display(), combined_output(&plan));
         assert!(
             plan.status.success() && said.contains("0 to add") && said.contains("0 to destroy"),
             "{said}"
@@ -125,28 +125,32 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
     }
 }
 
-const MEMBER: &str = "etcd_member";
+const MEMBER_TYPE_NAME: &str = "etcd_member";
 /// Its members have schema version 0.
-const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states/0.1.0");
+const OLDEST_FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states/0.1.0");
 
-fn first_state() -> Json {
-    serde_json::from_str(&std::fs::read_to_string(format!("{FIRST}/terraform.tfstate")).unwrap()).unwrap()
+fn oldest_state() -> Json {
+    serde_json::from_str(&std::fs::read_to_string(format!("{OLDEST_FIXTURE_DIR}/terraform.tfstate")).unwrap()).unwrap()
 }
 
 /// The members a1, b1 and c1.
-fn members(state: &mut Json) -> &mut Json {
+fn member_instances(state: &mut Json) -> &mut Json {
     let mut resources = state["resources"].as_array_mut().unwrap().iter_mut();
-    &mut resources.find(|one| one["type"] == MEMBER).unwrap()["instances"]
+    &mut resources.find(|one| one["type"] == MEMBER_TYPE_NAME).unwrap()["instances"]
 }
 
 #[tokio::test]
 async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
     let provider = provider();
     let blocks = Provider::resources(&provider);
-    let schema = blocks.iter().find(|block| block.name() == MEMBER).unwrap().schema();
+    let schema = blocks
+        .iter()
+        .find(|block| block.name() == MEMBER_TYPE_NAME)
+        .unwrap()
+        .schema();
     let r#type = attributes_type(&schema.attributes);
     let mut client = client_for(self::provider()).await;
-    let mut member = members(&mut first_state())[0].take();
+    let mut member = member_instances(&mut oldest_state())[0].take();
     for (sentence, code) in [
         ("runs the member; it was not taken over yet", "not-adopted"),
         ("ran the member; it is being taken over", "adoption-begun"),
@@ -154,7 +158,7 @@ async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
     ] {
         member["attributes"]["drift"] = json!({ "etcd.service": sentence });
         let request = upgrade_resource_state::Request {
-            type_name: MEMBER.into(),
+            type_name: MEMBER_TYPE_NAME.into(),
             version: 0,
             raw_state: Some(pb::RawState {
                 json: member["attributes"].to_string().into(),
@@ -171,7 +175,7 @@ async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
 
         // No refresh comes between, as with `-refresh=false`.
         let request = apply_resource_change::Request {
-            type_name: MEMBER.into(),
+            type_name: MEMBER_TYPE_NAME.into(),
             prior_state: answer.upgraded_state,
             planned_state: Some(encode(&Value::Null, &r#type).unwrap()),
             config: Some(encode(&Value::Null, &r#type).unwrap()),
@@ -188,18 +192,18 @@ async fn a_legacy_drift_sentence_lets_a_member_join_again() {
     let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
         return;
     };
-    let mut state = first_state();
-    let all = members(&mut state);
+    let mut state = oldest_state();
+    let all = member_instances(&mut state);
     all[0]["attributes"]["drift"] = json!({ "member list": "was removed from the cluster" });
     all[1]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "holds no data of a member" });
     all[2]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "says something that no version wrote" });
     let ids = [0, 1, 2].map(|index| all[index]["attributes"]["member_id"].to_string());
-    let folder = workspace.folder.path();
-    std::fs::copy(format!("{FIRST}/main.tf"), folder.join("main.tf")).unwrap();
+    let folder = workspace.dir.path();
+    std::fs::copy(format!("{OLDEST_FIXTURE_DIR}/main.tf"), folder.join("main.tf")).unwrap();
     std::fs::write(folder.join("terraform.tfstate"), state.to_string()).unwrap();
 
     let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
-    let plan = text(&workspace.terraform(&plan).await);
+    let plan = combined_output(&workspace.run_terraform(&plan).await);
     assert!(plan.contains("0 to add, 4 to change, 0 to destroy"), "{plan}");
     let joins = ids.map(|id| plan.contains(&format!("{id} -> (known after apply)")));
     assert_eq!(joins, [true, true, false], "{plan}");

@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sshd::{PASSWORD, Sshd, User};
 
-type Entries = Vec<(&'static str, Value)>;
+type Attributes = Vec<(&'static str, Value)>;
 
-fn object(entries: Entries) -> Value {
+fn object_value(entries: Attributes) -> Value {
     Value::Map(
         entries
             .into_iter()
@@ -24,18 +24,18 @@ fn object(entries: Entries) -> Value {
     )
 }
 
-fn connections(ssh: Entries) -> Connections {
-    let ssh: SshConfig = from_value(&object(ssh)).expect("a configuration");
+fn connections(ssh: Attributes) -> Connections {
+    let ssh: SshConfig = from_value(&object_value(ssh)).expect("a configuration");
     let connections = Connections::default();
     connections.configure(ssh, Some(BTreeMap::new()), false, CancellationToken::new());
     connections
 }
 
-fn path(path: PathBuf) -> Value {
+fn path_value(path: PathBuf) -> Value {
     path.display().to_string().into()
 }
 
-fn server(at: &Sshd, bastion_host_key: Option<String>) -> ServerModel {
+fn server_model(at: &Sshd, bastion_host_key: Option<String>) -> ServerModel {
     let mut model: ServerModel = from_value(&Value::object([
         ("name", "a1".into()),
         ("network", "a".into()),
@@ -53,13 +53,13 @@ async fn connect(connections: &Connections, server: &ServerModel) -> Result<Host
     connections.connect(server, Duration::from_secs(15), false).await
 }
 
-fn ssh(server: &Sshd, bastion: Entries) -> Entries {
+fn ssh_attributes(server: &Sshd, bastion: Attributes) -> Attributes {
     vec![
         ("user", "root".into()),
-        ("private_key_file", path(server.path("user"))),
-        ("known_hosts_file", path(server.path("none"))),
+        ("private_key_file", path_value(server.path("user"))),
+        ("known_hosts_file", path_value(server.path("none"))),
         ("host_key_checking", "accept_new".into()),
-        ("bastion", object(bastion)),
+        ("bastion", object_value(bastion)),
     ]
 }
 
@@ -69,8 +69,8 @@ async fn a_password_goes_only_to_the_machine_that_it_is_for() {
     let (at, bastion) = (Sshd::start(log), Sshd::start(log));
     std::fs::copy(at.path("authorized_keys"), bastion.path("servers_keys")).expect("copied");
     let user = User::create("jump", "");
-    let place = |more: Entries| {
-        let mut entries: Entries = vec![
+    let place = |more: Attributes| {
+        let mut entries: Attributes = vec![
             ("host", "127.0.0.1".into()),
             ("port", i64::from(bastion.port).into()),
             ("user", user.name.as_str().into()),
@@ -81,10 +81,10 @@ async fn a_password_goes_only_to_the_machine_that_it_is_for() {
     let offered =
         |method: &str| bastion.has_logged(&["userauth-request", "ssh-connection", &format!("method {method}")]);
     // A key of its own, which the bastion doesn't take: neither the password nor the key of the servers follows.
-    let key = path(at.path("host_ecdsa"));
-    let mut entries = ssh(&at, place(vec![("private_key_file", key)]));
+    let key = path_value(at.path("host_ecdsa"));
+    let mut entries = ssh_attributes(&at, place(vec![("private_key_file", key)]));
     entries.push(("password", PASSWORD.into()));
-    let error = connect(&connections(entries), &server(&at, None))
+    let error = connect(&connections(entries), &server_model(&at, None))
         .await
         .expect_err("not let in")
         .to_string();
@@ -98,17 +98,17 @@ async fn a_password_goes_only_to_the_machine_that_it_is_for() {
         bastion.read("log")
     );
     // No credentials of its own: it gets the key, and still no password.
-    let mut entries = ssh(&at, place(vec![]));
+    let mut entries = ssh_attributes(&at, place(vec![]));
     entries.push(("password", PASSWORD.into()));
-    assert!(connect(&connections(entries), &server(&at, None)).await.is_err());
+    assert!(connect(&connections(entries), &server_model(&at, None)).await.is_err());
     assert!(
         !offered("password") && !offered("keyboard-interactive"),
         "{}",
         bastion.read("log")
     );
     // A password of its own goes to it, and not to the servers.
-    let entries = ssh(&at, place(vec![("password", PASSWORD.into())]));
-    connect(&connections(entries), &server(&at, None))
+    let entries = ssh_attributes(&at, place(vec![("password", PASSWORD.into())]));
+    connect(&connections(entries), &server_model(&at, None))
         .await
         .expect("let in");
     assert!(offered("password"));
@@ -118,16 +118,16 @@ async fn a_password_goes_only_to_the_machine_that_it_is_for() {
 #[tokio::test]
 async fn the_first_key_of_a_bastion_is_pinned() {
     let (at, bastion) = (Sshd::start(""), Sshd::start("LogLevel DEBUG1"));
-    let place = |port: u16, more: Entries| {
-        let mut entries: Entries = vec![("host", "127.0.0.1".into()), ("port", i64::from(port).into())];
+    let place = |port: u16, more: Attributes| {
+        let mut entries: Attributes = vec![("host", "127.0.0.1".into()), ("port", i64::from(port).into())];
         entries.extend(more);
         entries
     };
-    let own_key = |of: &Sshd| ("private_key_file", path(of.path("user")));
+    let own_key = |of: &Sshd| ("private_key_file", path_value(of.path("user")));
     // The first run: any key is believed, and what is to be pinned is known.
     let host = connect(
-        &connections(ssh(&at, place(bastion.port, vec![own_key(&bastion)]))),
-        &server(&at, None),
+        &connections(ssh_attributes(&at, place(bastion.port, vec![own_key(&bastion)]))),
+        &server_model(&at, None),
     )
     .await
     .expect("accept_new");
@@ -137,15 +137,15 @@ async fn the_first_key_of_a_bastion_is_pinned() {
         format!("[127.0.0.1]:{} {}", bastion.port, bastion.host_key_line("ed25519"))
     );
     // A later run: the same one is right, and another one at its place is not.
-    let entries = || ssh(&at, place(bastion.port, vec![own_key(&bastion)]));
-    connect(&connections(entries()), &server(&at, Some(pin.clone())))
+    let entries = || ssh_attributes(&at, place(bastion.port, vec![own_key(&bastion)]));
+    connect(&connections(entries()), &server_model(&at, Some(pin.clone())))
         .await
         .expect("the same");
     let port = bastion.port;
     drop(bastion);
     let bastion = Sshd::on_port(port, "LogLevel DEBUG1");
-    let another = || ssh(&at, place(port, vec![own_key(&bastion)]));
-    let error = match connect(&connections(another()), &server(&at, Some(pin.clone()))).await {
+    let another = || ssh_attributes(&at, place(port, vec![own_key(&bastion)]));
+    let error = match connect(&connections(another()), &server_model(&at, Some(pin.clone()))).await {
         Err(ConnectionError::Connect(error)) => error,
         other => panic!("{other:?}"),
     };
@@ -156,32 +156,32 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     assert!(!bastion.has_logged(&["userauth-request"]), "{}", bastion.read("log"));
     // Within one run it is one bastion, whichever server is asked for.
     let both = connections(another());
-    connect(&both, &server(&at, None)).await.expect("accept_new");
-    assert!(connect(&both, &server(&at, Some(pin.clone()))).await.is_err());
+    connect(&both, &server_model(&at, None)).await.expect("accept_new");
+    assert!(connect(&both, &server_model(&at, Some(pin.clone()))).await.is_err());
     // A configured key wins. A bastion at another address counts as a different one.
     let said = vec![own_key(&bastion), ("host_key", bastion.host_key_line("ed25519").into())];
     connect(
-        &connections(ssh(&at, place(port, said))),
-        &server(&at, Some(pin.clone())),
+        &connections(ssh_attributes(&at, place(port, said))),
+        &server_model(&at, Some(pin.clone())),
     )
     .await
     .expect("given");
     let elsewhere = Sshd::start("");
-    let entries = ssh(&at, place(elsewhere.port, vec![own_key(&elsewhere)]));
-    connect(&connections(entries), &server(&at, Some(pin)))
+    let entries = ssh_attributes(&at, place(elsewhere.port, vec![own_key(&elsewhere)]));
+    connect(&connections(entries), &server_model(&at, Some(pin)))
         .await
         .expect("another bastion");
     // A pin that can't be read pins nothing, and is told.
     let error = connect(
         &connections(another()),
-        &server(&at, Some(bastion.host_key_line("ed25519"))),
+        &server_model(&at, Some(bastion.host_key_line("ed25519"))),
     )
     .await;
     let error = error.expect_err("no name").to_string();
     assert!(error.contains("bastion_host_key"), "{error}");
 }
 
-fn behind(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_provider_etcd::host::Target {
+fn target_behind_bastion(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_provider_etcd::host::Target {
     let mut target = at.target();
     (target.port, target.bastion) = (port, Some(Box::new(bastion.target())));
     target
@@ -197,7 +197,10 @@ async fn a_dead_server_does_not_block_its_bastion() {
     let address = dead.local_addr().expect("an address");
     let _queued = std::net::TcpStream::connect(address).expect("connected");
     let (hosts, options) = (crate::hosts(), Default::default());
-    let (dead, healthy) = (behind(&bastion, &at, address.port()), behind(&bastion, &at, at.port));
+    let (dead, healthy) = (
+        target_behind_bastion(&bastion, &at, address.port()),
+        target_behind_bastion(&bastion, &at, at.port),
+    );
     let (dead, healthy) = tokio::join!(hosts.connect(&dead, options), hosts.connect(&healthy, options));
     assert!(matches!(dead, Err(ConnectError::BastionRefused { .. })), "{dead:?}");
     assert_eq!(
@@ -209,6 +212,6 @@ async fn a_dead_server_does_not_block_its_bastion() {
 #[tokio::test]
 async fn a_relay_without_a_link_is_explained() {
     let relay = Sshd::start("");
-    let refused = crate::connect(&behind(&relay, &relay, crate::sshd::free_port())).await;
+    let refused = crate::connect(&target_behind_bastion(&relay, &relay, crate::sshd::free_port())).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("`ssh_link`")));
 }

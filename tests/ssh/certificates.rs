@@ -5,21 +5,21 @@ use std::process::Command;
 use terraform_provider_etcd::host::HostKeyPolicy;
 
 use crate::connect;
-use crate::sshd::{Sshd, make_key, succeed};
+use crate::sshd::{Sshd, make_key, run_checked};
 
 /// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` are replaced with the keys.
-async fn outcome(kind: &str, options: &str, known: &str) -> Result<(), String> {
-    outcome_with("", kind, options, known).await
+async fn connect_to_signed_host(kind: &str, options: &str, known: &str) -> Result<(), String> {
+    connect_with_sshd_option("", kind, options, known).await
 }
 
 /// The same with a further line in the server's configuration.
-async fn outcome_with(further: &str, kind: &str, options: &str, known: &str) -> Result<(), String> {
+async fn connect_with_sshd_option(further: &str, kind: &str, options: &str, known: &str) -> Result<(), String> {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name);
     let read = |name: &str| std::fs::read_to_string(at(name)).expect("read");
     make_key(&at("authority"), kind, "");
     make_key(&at("host"), kind, "");
-    succeed(
+    run_checked(
         Command::new("ssh-keygen")
             .args(["-q", "-I", "test", "-s"])
             .arg(at("authority"))
@@ -56,16 +56,20 @@ async fn outcome_with(further: &str, kind: &str, options: &str, known: &str) -> 
     Ok(())
 }
 
-const TRUSTED: &str = "@cert-authority 127.0.* AUTHORITY";
-const RIGHT: &str = "-h -n other,127.0.0.1";
+const CA_KNOWN_HOSTS_LINE: &str = "@cert-authority 127.0.* AUTHORITY";
+const VALID_SIGNING_OPTIONS: &str = "-h -n other,127.0.0.1";
 
 #[tokio::test]
 async fn a_host_certificate_from_a_trusted_ca_is_accepted() {
     for kind in ["ed25519", "ecdsa", "rsa"] {
-        assert_eq!(outcome(kind, RIGHT, TRUSTED).await, Ok(()), "{kind}");
+        assert_eq!(
+            connect_to_signed_host(kind, VALID_SIGNING_OPTIONS, CA_KNOWN_HOSTS_LINE).await,
+            Ok(()),
+            "{kind}"
+        );
     }
     assert_eq!(
-        outcome("ed25519", "-h -n other", &format!("{TRUSTED}\nHOST SIGNED")).await,
+        connect_to_signed_host("ed25519", "-h -n other", &format!("{CA_KNOWN_HOSTS_LINE}\nHOST SIGNED")).await,
         Ok(())
     );
 }
@@ -73,16 +77,26 @@ async fn a_host_certificate_from_a_trusted_ca_is_accepted() {
 #[tokio::test]
 async fn a_flawed_certificate_is_refused_even_with_accept_new() {
     for (options, known, words) in [
-        ("-h -n other", TRUSTED, "is for other names: other"),
-        ("-h", TRUSTED, "it names none"),
-        ("-h -n 127.0.0.1 -V -2d:-1d", TRUSTED, "has expired"),
-        ("-h -n 127.0.0.1 -V +1d:+2d", TRUSTED, "not valid yet"),
-        ("-n 127.0.0.1", TRUSTED, "is for a user"),
-        (RIGHT, "@cert-authority * KEY", "from a different ca"),
-        (RIGHT, &format!("{TRUSTED}\n@revoked * AUTHORITY"), "revoked"),
-        (RIGHT, &format!("{TRUSTED}\n@revoked * SIGNED"), "revoked"),
+        ("-h -n other", CA_KNOWN_HOSTS_LINE, "is for other names: other"),
+        ("-h", CA_KNOWN_HOSTS_LINE, "it names none"),
+        ("-h -n 127.0.0.1 -V -2d:-1d", CA_KNOWN_HOSTS_LINE, "has expired"),
+        ("-h -n 127.0.0.1 -V +1d:+2d", CA_KNOWN_HOSTS_LINE, "not valid yet"),
+        ("-n 127.0.0.1", CA_KNOWN_HOSTS_LINE, "is for a user"),
+        (VALID_SIGNING_OPTIONS, "@cert-authority * KEY", "from a different ca"),
+        (
+            VALID_SIGNING_OPTIONS,
+            &format!("{CA_KNOWN_HOSTS_LINE}\n@revoked * AUTHORITY"),
+            "revoked",
+        ),
+        (
+            VALID_SIGNING_OPTIONS,
+            &format!("{CA_KNOWN_HOSTS_LINE}\n@revoked * SIGNED"),
+            "revoked",
+        ),
     ] {
-        let error = outcome("ed25519", options, known).await.expect_err(words);
+        let error = connect_to_signed_host("ed25519", options, known)
+            .await
+            .expect_err(words);
         assert!(error.to_lowercase().contains(words), "{error}");
     }
 }
@@ -113,7 +127,11 @@ async fn the_error_for_a_host_without_a_certificate_explains_pinning() {
 #[tokio::test]
 async fn a_host_that_shows_only_its_certificate_is_reached_by_its_pinned_key() {
     let only = "HostKeyAlgorithms ssh-ed25519-cert-v01@openssh.com";
-    for known in [TRUSTED, "HOST SIGNED", ""] {
-        assert_eq!(outcome_with(only, "ed25519", RIGHT, known).await, Ok(()), "{known}");
+    for known in [CA_KNOWN_HOSTS_LINE, "HOST SIGNED", ""] {
+        assert_eq!(
+            connect_with_sshd_option(only, "ed25519", VALID_SIGNING_OPTIONS, known).await,
+            Ok(()),
+            "{known}"
+        );
     }
 }

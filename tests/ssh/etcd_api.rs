@@ -16,10 +16,10 @@ use time::OffsetDateTime;
 use crate::hosts;
 use crate::sshd::{Sshd, free_port};
 
-const TIME: Duration = Duration::from_secs(5);
+const API_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn binaries() -> Vec<PathBuf> {
-    let cache = etcd_lab::cache_folder().join("etcd");
+fn etcd_binaries() -> Vec<PathBuf> {
+    let cache = etcd_lab::cache_dir().join("etcd");
     let cached = std::fs::read_dir(cache)
         .into_iter()
         .flatten()
@@ -34,7 +34,7 @@ fn binaries() -> Vec<PathBuf> {
 
 struct TestCa {
     ca: Ca,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl TestCa {
@@ -43,7 +43,7 @@ impl TestCa {
         let ca = Ca::generate(&cluster, CaPurpose::Clients, OffsetDateTime::now_utc()).expect("an authority");
         Self {
             ca,
-            folder: folder.to_owned(),
+            dir: folder.to_owned(),
         }
     }
 
@@ -68,14 +68,14 @@ impl TestCa {
             ("--key-file", "server.key", leaf.key_pem.expose()),
         ];
         let written = files.map(|(flag, name, text)| {
-            let path = self.folder.join(name);
+            let path = self.dir.join(name);
             std::fs::write(&path, text).expect("written");
             format!("{flag}={}", path.display())
         });
         [written.to_vec(), vec!["--client-cert-auth".to_owned()]].concat()
     }
 
-    fn material(&self, trusted: &Self) -> TlsMaterial {
+    fn client_tls_material(&self, trusted: &Self) -> TlsMaterial {
         let leaf = self.issue(&LeafRequest::for_client("terraform"));
         TlsMaterial {
             ca_pem: trusted.ca.cert_pem().to_owned(),
@@ -85,13 +85,13 @@ impl TestCa {
     }
 }
 
-struct Etcd {
+struct EtcdProcess {
     child: Child,
     client_port: u16,
     peer_port: u16,
 }
 
-impl Etcd {
+impl EtcdProcess {
     fn start(binary: &Path, folder: &Path, flags: &[String]) -> Self {
         let (client_port, peer_port) = (free_port(), free_port());
         let scheme = if flags.is_empty() { "http" } else { "https" };
@@ -137,18 +137,18 @@ impl Etcd {
     }
 }
 
-impl Drop for Etcd {
+impl Drop for EtcdProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-async fn when_up(host: &Host, target: &ApiTarget) -> MemberApi {
+async fn connect_when_ready(host: &Host, target: &ApiTarget) -> MemberApi {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let error = match MemberApi::connect(host, target, TIME).await {
-            Ok(api) => match api.confirm_quorum(TIME).await {
+        let error = match MemberApi::connect(host, target, API_TIMEOUT).await {
+            Ok(api) => match api.confirm_quorum(API_TIMEOUT).await {
                 Ok(()) => return api,
                 Err(error) => error,
             },
@@ -161,8 +161,8 @@ async fn when_up(host: &Host, target: &ApiTarget) -> MemberApi {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_responds_through_the_tunnel() {
-    let binaries = binaries();
-    if !etcd_lab::needs::has("etcd", !binaries.is_empty()) {
+    let binaries = etcd_binaries();
+    if !etcd_lab::needs::prerequisite("etcd", !binaries.is_empty()) {
         return;
     }
     let server = Sshd::start("");
@@ -171,79 +171,88 @@ async fn a_member_responds_through_the_tunnel() {
         .await
         .expect("connected");
     for binary in binaries {
-        with_tls(&binary, &server, &host).await;
+        check_api_with_tls(&binary, &server, &host).await;
     }
 }
 
-async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
-    let folder = server.folder.path();
+async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
+    let folder = server.dir.path();
     let authority = TestCa::new(folder, "main");
     let stranger = TestCa::new(folder, "other");
-    let mut etcd = Etcd::start(binary, folder, &authority.server_flags());
-    let api = when_up(host, &etcd.target(Some(authority.material(&authority)))).await;
+    let mut etcd = EtcdProcess::start(binary, folder, &authority.server_flags());
+    let api = connect_when_ready(host, &etcd.target(Some(authority.client_tls_material(&authority)))).await;
 
-    let status = api.status(TIME).await.expect("a status");
+    let status = api.status(API_TIMEOUT).await.expect("a status");
     assert!(
         status.has_leader() && status.is_leader() && !status.is_learner,
         "{status:?}"
     );
-    let members = api.members(TIME).await.expect("members");
+    let members = api.members(API_TIMEOUT).await.expect("members");
     assert_eq!(
         (members.len(), members[0].id, members[0].name.as_str()),
         (1, status.member_id, "a1")
     );
     assert!(members[0].has_started());
     assert_eq!(members[0].peer_urls, [format!("http://127.0.0.1:{}", etcd.peer_port)]);
-    api.put("key", b"value", TIME).await.expect("written");
+    api.put("key", b"value", API_TIMEOUT).await.expect("written");
     assert_eq!(
-        api.get("key", TIME).await.expect("read").as_deref(),
+        api.get("key", API_TIMEOUT).await.expect("read").as_deref(),
         Some(b"value".as_slice())
     );
-    api.delete("key", TIME).await.expect("deleted");
-    assert_eq!(api.get("key", TIME).await.expect("read"), None);
-    assert!(api.alarms(TIME).await.expect("alarms").is_empty());
-    let error = api.member_promote(42, TIME).await.expect_err("no such member");
+    api.delete("key", API_TIMEOUT).await.expect("deleted");
+    assert_eq!(api.get("key", API_TIMEOUT).await.expect("read"), None);
+    assert!(api.alarms(API_TIMEOUT).await.expect("alarms").is_empty());
+    let error = api.member_promote(42, API_TIMEOUT).await.expect_err("no such member");
     assert!(
         matches!(&error, ApiError::Rejected { message, .. } if message.contains("member not found")),
         "{error}"
     );
 
-    let pages = HttpPageClient::new(host, &etcd.target(Some(authority.material(&authority)))).expect("pages");
-    pages.connect(TIME).await.expect("connected");
-    let metrics = Metrics::parse(&pages.get("/metrics", TIME).await.expect("metrics"));
+    let pages =
+        HttpPageClient::new(host, &etcd.target(Some(authority.client_tls_material(&authority)))).expect("pages");
+    pages.connect(API_TIMEOUT).await.expect("connected");
+    let metrics = Metrics::parse(&pages.get("/metrics", API_TIMEOUT).await.expect("metrics"));
     assert!(
         metrics.has_leader
             && metrics.is_leader
             && metrics.quota_bytes.is_some_and(|quota| quota > 0)
             && metrics.version.as_deref() == Some(&status.version)
     );
-    assert!(pages.get("/health", TIME).await.expect("health").contains("true"));
     assert!(
         pages
-            .get("/version", TIME)
+            .get("/health", API_TIMEOUT)
+            .await
+            .expect("health")
+            .contains("true")
+    );
+    assert!(
+        pages
+            .get("/version", API_TIMEOUT)
             .await
             .expect("version")
             .contains(&status.version)
     );
-    assert!(matches!(pages.get("/nothing", TIME).await, Err(ApiError::Rejected { code, .. }) if code == "404"));
+    assert!(matches!(pages.get("/nothing", API_TIMEOUT).await, Err(ApiError::Rejected { code, .. }) if code == "404"));
 
     // Trust, each way round.
-    let ours_unknown = etcd.target(Some(stranger.material(&authority)));
-    let error = match MemberApi::connect(host, &ours_unknown, TIME).await {
-        Ok(api) => api.status(TIME).await.expect_err("refused"),
+    let ours_unknown = etcd.target(Some(stranger.client_tls_material(&authority)));
+    let error = match MemberApi::connect(host, &ours_unknown, API_TIMEOUT).await {
+        Ok(api) => api.status(API_TIMEOUT).await.expect_err("refused"),
         Err(error) => error,
     };
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
-    let theirs_unknown = etcd.target(Some(authority.material(&stranger)));
-    let error = MemberApi::connect(host, &theirs_unknown, TIME)
+    let theirs_unknown = etcd.target(Some(authority.client_tls_material(&stranger)));
+    let error = MemberApi::connect(host, &theirs_unknown, API_TIMEOUT)
         .await
         .expect_err("unknown authority");
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
     let named = ApiTarget {
         server_name: "b1.main.test".to_owned(),
-        ..etcd.target(Some(authority.material(&authority)))
+        ..etcd.target(Some(authority.client_tls_material(&authority)))
     };
-    let error = MemberApi::connect(host, &named, TIME).await.expect_err("another name");
+    let error = MemberApi::connect(host, &named, API_TIMEOUT)
+        .await
+        .expect_err("another name");
     assert!(
         matches!(&error, ApiError::Tls { reason, .. } if reason.contains("b1.main.test") || reason.contains("name")),
         "{error:?}"
@@ -251,23 +260,23 @@ async fn with_tls(binary: &Path, server: &Sshd, host: &Host) {
 
     // A learner that never starts; then the member is gone.
     let url = vec![format!("http://127.0.0.1:{}", free_port())];
-    let learner = api.member_add_learner(&url, TIME).await.expect("added");
+    let learner = api.member_add_learner(&url, API_TIMEOUT).await.expect("added");
     assert!(learner.is_learner && !learner.has_started() && learner.peer_urls == url);
-    api.member_remove(learner.id, TIME).await.expect("removed");
+    api.member_remove(learner.id, API_TIMEOUT).await.expect("removed");
     let _ = etcd.child.kill();
     let _ = etcd.child.wait();
     let error = api.status(Duration::from_secs(2)).await.expect_err("it is gone");
     assert!(matches!(error, ApiError::Unreachable { .. }), "{error:?}");
-    let error = MemberApi::connect(host, &etcd.target(None), TIME)
+    let error = MemberApi::connect(host, &etcd.target(None), API_TIMEOUT)
         .await
         .expect_err("it is gone");
     assert!(matches!(error, ApiError::Unreachable { .. }), "{error:?}");
 
     // Without TLS, and in two members of which one never comes: no leader.
-    let plain = Etcd::start(binary, folder, &[]);
-    when_up(host, &plain.target(None))
+    let plain = EtcdProcess::start(binary, folder, &[]);
+    connect_when_ready(host, &plain.target(None))
         .await
-        .status(TIME)
+        .status(API_TIMEOUT)
         .await
         .expect("a status");
     drop(plain);

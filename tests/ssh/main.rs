@@ -2,12 +2,12 @@
 
 mod bastions;
 mod certificates;
-mod entering;
 mod etcd_api;
 mod hostile;
-mod like_ssh;
+mod login;
 mod methods;
 mod openssh;
+mod openssh_parity;
 mod privileges;
 mod saved_files;
 mod security_keys;
@@ -134,7 +134,7 @@ async fn an_upload_needs_no_second_session() {
 }
 
 #[tokio::test]
-async fn uploads() {
+async fn uploads_are_installed_and_their_failures_reported() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
     let bytes: Vec<u8> = (0..30_000_000u32)
@@ -174,7 +174,7 @@ async fn uploads() {
 }
 
 #[tokio::test]
-async fn over_bastions() {
+async fn a_connection_goes_through_chained_bastions() {
     let server = Sshd::start("");
     let other = Sshd::start("");
     let bastion = other.target();
@@ -205,7 +205,7 @@ async fn over_bastions() {
     let error = connect(&dead).await.expect_err("nobody listens");
     assert!(matches!(error, ConnectError::BastionRefused { .. }), "{error}");
     let wrong = Target {
-        host_key_policy: server.pinned(),
+        host_key_policy: server.pinned_host_key_policy(),
         ..bastion
     };
     let error = connect(&Target {
@@ -234,7 +234,7 @@ async fn wait_for_file(file: &Path) {
 }
 
 #[tokio::test]
-async fn a_cut_connection() {
+async fn a_script_outlives_a_cut_connection_and_the_next_call_reconnects() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
     assert_eq!(run_line(&host, "echo before").await, "before");
@@ -259,7 +259,7 @@ async fn a_cut_connection() {
 }
 
 #[tokio::test]
-async fn time_outs_and_stopping() {
+async fn a_timeout_replaces_the_shell_and_a_stop_lets_a_script_finish() {
     let server = Sshd::start("");
     let cancelled = CancellationToken::new();
     let pool = Hosts::new(cancelled.clone());
@@ -406,7 +406,7 @@ async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
         };
         let host = connect(&target).await.expect("connected");
         assert_eq!(run_line(&host, "sleep 4; echo quiet").await, "quiet", "{keep_alive} ms");
-        assert_eq!(server.connections().len(), 1, "{keep_alive} ms");
+        assert_eq!(server.connection_pids().len(), 1, "{keep_alive} ms");
         drop(host);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
@@ -424,7 +424,7 @@ async fn a_silent_peer_is_found() {
         run_line(&host, "sleep 7; echo a long script is no silence").await,
         "a long script is no silence"
     );
-    server.stop_connections();
+    server.freeze_connections();
     let started = Instant::now();
     let error = host
         .run(&Script::new("waiting").line("echo hello"))

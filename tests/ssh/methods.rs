@@ -51,7 +51,7 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
 }
 
 #[tokio::test]
-async fn every_method_that_is_taken_works() {
+async fn every_supported_algorithm_works() {
     for configuration in [
         "Ciphers aes256-gcm@openssh.com\nMACs hmac-sha1",
         "Ciphers aes128-gcm@openssh.com",
@@ -72,7 +72,7 @@ async fn every_method_that_is_taken_works() {
 }
 
 /// The lists that a client offers, by their kind.
-async fn offered_to_anybody() -> BTreeMap<&'static str, String> {
+async fn offered_algorithms() -> BTreeMap<&'static str, String> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let mut target = Sshd::start("").target();
     target.port = listener.local_addr().expect("bound").port();
@@ -109,8 +109,8 @@ async fn offered_to_anybody() -> BTreeMap<&'static str, String> {
 }
 
 #[tokio::test]
-async fn nothing_old_is_offered() {
-    let offered = offered_to_anybody().await;
+async fn no_outdated_algorithm_is_offered() {
+    let offered = offered_algorithms().await;
     let old = [
         "cbc", "sha1", "md5", "ripemd", "arcfour", "3des", "blowfish", "cast", "ssh-rsa", "ssh-dss", "none",
     ];

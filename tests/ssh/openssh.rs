@@ -8,25 +8,25 @@ use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, S
 use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
-use crate::sshd::{Agent, Sshd, add_key_with_passphrase, certify, make_key};
+use crate::sshd::{Agent, Sshd, add_key_with_passphrase, make_key, sign_user_key};
 use crate::{hosts, run_line};
 
 /// A folder with a configuration.
 struct Configuration {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     text: String,
 }
 
 impl Configuration {
     fn new() -> Self {
         Self {
-            folder: tempfile::tempdir().expect("a folder"),
+            dir: tempfile::tempdir().expect("a folder"),
             text: String::new(),
         }
     }
 
     /// Has a name lead to a server, with the server's own key.
-    fn host(mut self, name: &str, server: &Sshd, further: &str) -> Self {
+    fn with_host(mut self, name: &str, server: &Sshd, further: &str) -> Self {
         let known = server.known_hosts("HOST KEY");
         let key = server.path("user");
         writeln!(
@@ -41,7 +41,7 @@ impl Configuration {
     }
 
     fn target(&self, name: &str) -> Result<Target, String> {
-        let file = self.folder.path().join("config");
+        let file = self.dir.path().join("config");
         std::fs::write(&file, &self.text).expect("written");
         target(&file, name)
     }
@@ -63,13 +63,13 @@ async fn connect(target: &Target) -> Result<Host, ConnectError> {
 }
 
 #[tokio::test]
-async fn a_name_leads_over_two_machines_with_a_key_for_each() {
+async fn a_host_alias_connects_over_two_jump_hosts_with_a_key_for_each() {
     let (one, two, inner) = (Sshd::start(""), Sshd::start(""), Sshd::start(""));
     let configuration = Configuration::new()
-        .host("one", &one, "")
+        .with_host("one", &one, "")
         // As with ssh, it is the list of `inner` that counts.
-        .host("two", &two, "  ProxyJump nowhere")
-        .host("inner", &inner, "  ProxyJump one,two");
+        .with_host("two", &two, "  ProxyJump nowhere")
+        .with_host("inner", &inner, "  ProxyJump one,two");
     let target = configuration.target("inner").expect("understood");
     let way = format!(
         "root@127.0.0.1:{} (through root@127.0.0.1:{} (through root@127.0.0.1:{}))",
@@ -78,7 +78,7 @@ async fn a_name_leads_over_two_machines_with_a_key_for_each() {
     assert_eq!(target.to_string(), way);
     let host = connect(&target).await.expect("connected");
     assert_eq!(run_line(&host, "id -u").await, "0");
-    assert!(!one.connections().is_empty() && !two.connections().is_empty());
+    assert!(!one.connection_pids().is_empty() && !two.connection_pids().is_empty());
 }
 
 /// Only the machine before the server is pinned. So the first key of one behind it is not believed, run after run.
@@ -103,13 +103,13 @@ fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
 }
 
 #[tokio::test]
-async fn a_program_carries_the_connection() {
+async fn a_proxy_command_carries_the_connection() {
     let server = Sshd::start("");
     let carrier = "bash -c 'exec 3<>/dev/tcp/%h/%p; cat <&3 & exec cat >&3'";
     let configuration = Configuration::new()
-        .host("cloud", &server, &format!("  ProxyCommand {carrier}"))
-        .host("missing", &server, "  ProxyCommand /not/there %h")
-        .host(
+        .with_host("cloud", &server, &format!("  ProxyCommand {carrier}"))
+        .with_host("missing", &server, "  ProxyCommand /not/there %h")
+        .with_host(
             "broken",
             &server,
             "  ProxyCommand sh -c 'echo the session has expired, log in again >&2; exit 127'",
@@ -135,8 +135,8 @@ async fn the_host_key_is_looked_up_by_its_alias() {
     let server = Sshd::start("");
     let configuration =
         Configuration::new()
-            .host("plain", &server, "")
-            .host("aliased", &server, "  HostKeyAlias other");
+            .with_host("plain", &server, "")
+            .with_host("aliased", &server, "  HostKeyAlias other");
     server.known_hosts("other KEY");
     for (name, opens) in [("aliased", true), ("plain", false)] {
         let connected = connect(&configuration.target(name).expect("understood")).await;
@@ -146,7 +146,7 @@ async fn the_host_key_is_looked_up_by_its_alias() {
 
 /// The server trusts an authority and no key.
 #[tokio::test]
-async fn a_certificate_beside_a_key_opens() {
+async fn a_certificate_beside_a_key_logs_in() {
     let server = Sshd::start("TrustedUserCAKeys FOLDER/authority.pub\nAuthorizedKeysFile none");
     make_key(&server.path("authority"), "ed25519", "");
     for kind in ["ed25519", "ecdsa", "rsa"] {
@@ -164,7 +164,7 @@ async fn a_certificate_beside_a_key_opens() {
                 .expect("understood")
         };
         assert!(connect(&ssh(&key)).await.is_err(), "{kind} without a certificate");
-        certify(&server.path("authority"), &key, "root");
+        sign_user_key(&server.path("authority"), &key, "root");
         let connected = connect(&ssh(&key)).await;
         assert!(connected.is_ok(), "{kind}: {:?}", connected.err());
     }
@@ -191,10 +191,10 @@ async fn included_files_and_matches_name_agents_and_certificates() {
     for key in ["authority", "signed"] {
         make_key(&server.path(key), "ed25519", "");
     }
-    certify(&server.path("authority"), &server.path("signed"), "root");
+    sign_user_key(&server.path("authority"), &server.path("signed"), "root");
     std::fs::rename(server.path("signed-cert.pub"), server.path("elsewhere")).expect("renamed");
-    let _agent = Agent::start(server.folder.path(), &[server.path("user")]);
-    let (folder, known) = (server.folder.path().display(), server.known_hosts("HOST KEY"));
+    let _agent = Agent::start(server.dir.path(), &[server.path("user")]);
+    let (folder, known) = (server.dir.path().display(), server.known_hosts("HOST KEY"));
     let matches = format!(
         "Match originalhost agent\n IdentityAgent {folder}/agent\nMatch originalhost certificate\n IdentityFile {folder}/signed\n CertificateFile {folder}/elsewhere\n\
          Match all\n HostName 127.0.0.1\n Port {}\n User root\n UserKnownHostsFile {}\n",
@@ -215,7 +215,7 @@ async fn included_files_and_matches_name_agents_and_certificates() {
 }
 
 #[tokio::test]
-async fn a_mistake_on_this_machine_is_not_tried_again() {
+async fn a_local_configuration_error_is_not_retried() {
     let server = Sshd::start("");
     add_key_with_passphrase(&server, "locked", "ed25519", "open sesame");
     std::fs::write(server.path("putty"), "PuTTY-User-Key-File-3: ssh-ed25519\n").expect("written");

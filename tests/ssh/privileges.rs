@@ -31,7 +31,7 @@ fn root_shell_output(rules: &str) -> Output {
 }
 
 #[test]
-fn doas_makes_root_where_there_is_no_sudo() {
+fn doas_gives_root_where_there_is_no_sudo() {
     let allowed = root_shell_output("permit nopass nobody as root\n");
     let said = String::from_utf8_lossy(&allowed.stdout);
     assert!(said.lines().any(|line| line == "0"), "{allowed:?}");

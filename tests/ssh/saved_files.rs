@@ -24,13 +24,13 @@ async fn log_in(server: &Sshd, attribute: &str, value: String) -> Result<(), Str
     connected.map(drop).map_err(|error| error.to_string())
 }
 
-fn saved(server: &Sshd, contents: impl AsRef<[u8]>) -> String {
+fn save_to_file(server: &Sshd, contents: impl AsRef<[u8]>) -> String {
     std::fs::write(server.path("saved"), contents).expect("written");
     server.path("saved").display().to_string()
 }
 
 #[tokio::test]
-async fn marks_blanks_and_indentation_make_no_difference() {
+async fn byte_order_marks_blanks_and_indentation_make_no_difference() {
     let server = Sshd::start("");
     server.known_hosts("HOST KEY");
     let (key, known) = (server.read("user"), server.read("known_hosts"));
@@ -45,12 +45,12 @@ async fn marks_blanks_and_indentation_make_no_difference() {
         let way = format!("{:?}", (mark, before, after));
         assert_eq!(log_in(&server, "private_key", form(&key)).await, Ok(()), "{way}");
         assert_eq!(
-            log_in(&server, "private_key_file", saved(&server, form(&key))).await,
+            log_in(&server, "private_key_file", save_to_file(&server, form(&key))).await,
             Ok(()),
             "{way}"
         );
         assert_eq!(
-            log_in(&server, "known_hosts_file", saved(&server, form(&known))).await,
+            log_in(&server, "known_hosts_file", save_to_file(&server, form(&known))).await,
             Ok(()),
             "{way}"
         );
@@ -58,10 +58,10 @@ async fn marks_blanks_and_indentation_make_no_difference() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_named_and_not_repeated() {
+async fn an_unreadable_key_is_named_and_not_printed() {
     let server = Sshd::start("");
     let key = server.read("user");
-    let wide = saved(
+    let wide = save_to_file(
         &server,
         format!("\u{feff}{key}")
             .encode_utf16()

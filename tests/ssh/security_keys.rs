@@ -14,35 +14,39 @@ const ALGORITHM: &[u8] = b"sk-ssh-ed25519@openssh.com";
 /// The user has touched it, for the seventh time.
 const FLAGS_AND_COUNTER: [u8; 5] = [1, 0, 0, 0, 7];
 
-fn strings(all: &[&[u8]]) -> Vec<u8> {
+fn encode_ssh_strings(all: &[&[u8]]) -> Vec<u8> {
     all.iter()
         .flat_map(|one| [&u32::try_from(one.len()).expect("short").to_be_bytes(), *one].concat())
         .collect()
 }
 
-fn device() -> (Ed25519KeyPair, Vec<u8>) {
+fn device_key() -> (Ed25519KeyPair, Vec<u8>) {
     let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a key");
-    let public = strings(&[ALGORITHM, pair.public_key().as_ref(), b"ssh:"]);
+    let public = encode_ssh_strings(&[ALGORITHM, pair.public_key().as_ref(), b"ssh:"]);
     (pair, public)
 }
 
 fn serve_agent_client(mut client: UnixStream) -> std::io::Result<()> {
-    let (pair, public) = device();
+    let (pair, public) = device_key();
     loop {
         let mut length = [0; 4];
         client.read_exact(&mut length)?;
         let mut request = vec![0; u32::from_be_bytes(length) as usize];
         client.read_exact(&mut request)?;
         let answer = if request == [11] {
-            [vec![12, 0, 0, 0, 1], strings(&[&public, b"token"])].concat()
+            [vec![12, 0, 0, 0, 1], encode_ssh_strings(&[&public, b"token"])].concat()
         } else {
             let data = &request[9 + public.len()..request.len() - 4];
             let signature =
                 pair.sign(&[&Sha256::digest("ssh:")[..], &FLAGS_AND_COUNTER, &Sha256::digest(data)].concat());
-            let signature = [strings(&[ALGORITHM, signature.as_ref()]), FLAGS_AND_COUNTER.to_vec()].concat();
-            [vec![14], strings(&[&signature])].concat()
+            let signature = [
+                encode_ssh_strings(&[ALGORITHM, signature.as_ref()]),
+                FLAGS_AND_COUNTER.to_vec(),
+            ]
+            .concat();
+            [vec![14], encode_ssh_strings(&[&signature])].concat()
         };
-        client.write_all(&strings(&[&answer]))?;
+        client.write_all(&encode_ssh_strings(&[&answer]))?;
     }
 }
 
@@ -51,7 +55,7 @@ async fn a_security_key_in_an_agent_logs_in() {
     let server = Sshd::start("");
     std::fs::write(
         server.path("authorized_keys"),
-        HostKey::from_blob(&device().1).expect("a key").to_openssh_line(),
+        HostKey::from_blob(&device_key().1).expect("a key").to_openssh_line(),
     )
     .expect("written");
     let agent = UnixListener::bind(server.path("agent")).expect("a socket");

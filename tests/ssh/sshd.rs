@@ -11,11 +11,11 @@ use terraform_provider_etcd::host::{Credential, HostKeyPolicy, Secret, Target};
 /// A running server. Ends with its value.
 pub(crate) struct Sshd {
     child: Child,
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub port: u16,
 }
 
-pub(crate) fn succeed(command: &mut Command) -> String {
+pub(crate) fn run_checked(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| {
         panic!("{command:?}: {error} (openssh-server, openssh-client and sudo must be installed)")
     });
@@ -28,7 +28,7 @@ pub(crate) fn succeed(command: &mut Command) -> String {
 }
 
 pub(crate) fn make_key(path: &Path, kind: &str, passphrase: &str) {
-    succeed(
+    run_checked(
         Command::new("ssh-keygen")
             .args(["-q", "-t", kind, "-N", passphrase, "-C", "test", "-f"])
             .arg(path),
@@ -36,8 +36,8 @@ pub(crate) fn make_key(path: &Path, kind: &str, passphrase: &str) {
 }
 
 /// Signs a key with an authority's, for a user. `ssh-add` takes the certificate along with the key.
-pub(crate) fn certify(authority: &Path, key: &Path, user: &str) {
-    succeed(
+pub(crate) fn sign_user_key(authority: &Path, key: &Path, user: &str) {
+    run_checked(
         Command::new("ssh-keygen")
             .args(["-q", "-I", "test", "-n", user, "-s"])
             .arg(authority)
@@ -61,8 +61,8 @@ impl Sshd {
             rustix::process::getuid().is_root(),
             "these tests start an SSH server and need root"
         );
-        let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| dir.path().join(name);
         let kinds = ["ed25519", "ecdsa", "rsa"];
         // One of RSA takes a while to make.
         for kind in kinds
@@ -76,13 +76,9 @@ impl Sshd {
         let text = format!(
             "{configuration}\nPort {port}\nListenAddress 127.0.0.1\nHostKey {0}/host_ed25519\nHostKey {0}/host_ecdsa\nAuthorizedKeysFile {0}/authorized_keys\n\
              PidFile none\nStrictModes no\nUsePAM no\nPermitRootLogin yes\nLogLevel ERROR\nMaxStartups 100\n",
-            folder.path().display()
+            dir.path().display()
         );
-        fs::write(
-            at("config"),
-            text.replace("FOLDER", &folder.path().display().to_string()),
-        )
-        .expect("written");
+        fs::write(at("config"), text.replace("FOLDER", &dir.path().display().to_string())).expect("written");
         fs::create_dir_all("/run/sshd").expect("sshd's folder");
         let child = Command::new("/usr/sbin/sshd")
             .args(["-D", "-e", "-f"])
@@ -92,7 +88,7 @@ impl Sshd {
             .spawn();
         let server = Self {
             child: child.expect("/usr/sbin/sshd (openssh-server must be installed)"),
-            folder,
+            dir,
             port,
         };
         let deadline = Instant::now() + Duration::from_secs(10);
@@ -104,7 +100,7 @@ impl Sshd {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub(crate) fn read(&self, name: &str) -> String {
@@ -139,7 +135,7 @@ impl Sshd {
 
     /// As OpenSSH prints it.
     pub(crate) fn fingerprint(&self, kind: &str) -> String {
-        let printed = succeed(
+        let printed = run_checked(
             Command::new("ssh-keygen")
                 .arg("-lf")
                 .arg(self.path(&format!("host_{kind}.pub"))),
@@ -159,7 +155,7 @@ impl Sshd {
         }
     }
 
-    pub(crate) fn pinned(&self) -> HostKeyPolicy {
+    pub(crate) fn pinned_host_key_policy(&self) -> HostKeyPolicy {
         HostKeyPolicy::Strict {
             known_hosts: Vec::new(),
             pinned: Some(self.host_key_line("ed25519")),
@@ -168,7 +164,7 @@ impl Sshd {
 
     /// Root, with the right key and the right host key.
     pub(crate) fn target(&self) -> Target {
-        let mut target = Target::new("127.0.0.1", "root", self.pinned());
+        let mut target = Target::new("127.0.0.1", "root", self.pinned_host_key_policy());
         target.port = self.port;
         target.credentials = vec![self.user_key()];
         target
@@ -180,18 +176,18 @@ impl Sshd {
     }
 
     /// Makes every connection's process silent, as a machine that froze is.
-    pub(crate) fn stop_connections(&self) {
+    pub(crate) fn freeze_connections(&self) {
         self.signal_connections("-STOP");
     }
 
     /// The processes of the connections that there are.
-    pub(crate) fn connections(&self) -> Vec<String> {
+    pub(crate) fn connection_pids(&self) -> Vec<String> {
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap_or_default();
         children.split_ascii_whitespace().map(str::to_owned).collect()
     }
 
     fn signal_connections(&self, signal: &str) {
-        for child in self.connections() {
+        for child in self.connection_pids() {
             // It may have ended by itself.
             let _ = Command::new("kill").args([signal, &child]).output();
         }
@@ -209,7 +205,7 @@ impl Drop for Sshd {
 /// A user of this machine with a password, removed with its value.
 pub(crate) struct User {
     pub name: String,
-    sudoers: PathBuf,
+    sudoers_file: PathBuf,
 }
 
 pub(crate) const PASSWORD: &str = "correct 'horse' $battery";
@@ -219,7 +215,7 @@ impl User {
     pub(crate) fn create(name: &str, sudoers: &str) -> Self {
         let name = format!("etcdtest{name}{}", std::process::id());
         let _ = Command::new("userdel").args(["-f", &name]).output();
-        succeed(Command::new("useradd").args(["-M", "-d", "/", "-s", "/bin/sh", &name]));
+        run_checked(Command::new("useradd").args(["-M", "-d", "/", "-s", "/bin/sh", &name]));
         let chpasswd = Command::new("chpasswd")
             .stdin(Stdio::piped())
             .spawn()
@@ -237,13 +233,16 @@ impl User {
         if !sudoers.is_empty() {
             fs::write(&file, sudoers.replace("USER", &name)).expect("written");
         }
-        Self { name, sudoers: file }
+        Self {
+            name,
+            sudoers_file: file,
+        }
     }
 }
 
 impl Drop for User {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.sudoers);
+        let _ = fs::remove_file(&self.sudoers_file);
         let _ = Command::new("userdel").args(["-f", &self.name]).output();
     }
 }
@@ -282,7 +281,7 @@ impl Agent {
             std::thread::sleep(Duration::from_millis(10));
         }
         for key in keys {
-            succeed(
+            run_checked(
                 Command::new("ssh-add")
                     .arg("-q")
                     .arg(key)
@@ -308,7 +307,7 @@ pub(crate) fn hashed_known_hosts(server: &Sshd, kind: &str) -> PathBuf {
         format!("[127.0.0.1]:{} {}\n", server.port, server.host_key_line(kind)),
     )
     .expect("written");
-    succeed(Command::new("ssh-keygen").args(["-q", "-H", "-f"]).arg(&path));
+    run_checked(Command::new("ssh-keygen").args(["-q", "-H", "-f"]).arg(&path));
     assert!(server.read("known_hosts").starts_with("|1|"));
     path
 }

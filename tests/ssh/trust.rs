@@ -7,9 +7,9 @@ use terraform_provider_etcd::host::{ConnectError, Credential, HostKeyPolicy, Ide
 use crate::sshd::{Agent, PASSWORD, Sshd, make_key};
 use crate::{connect, run_line};
 
-const DEBUG: &str = "LogLevel DEBUG1";
+const DEBUG_LOG_OPTION: &str = "LogLevel DEBUG1";
 
-fn with(target: &Target, known_hosts: PathBuf, pinned: Option<String>, accept_new: bool) -> Target {
+fn with_host_key_policy(target: &Target, known_hosts: PathBuf, pinned: Option<String>, accept_new: bool) -> Target {
     let known_hosts = vec![known_hosts];
     let host_key_policy = if accept_new {
         HostKeyPolicy::AcceptNew { known_hosts, pinned }
@@ -29,7 +29,7 @@ fn assert_nothing_was_offered(server: &Sshd) {
 
 #[tokio::test]
 async fn a_revoked_key_is_never_accepted() {
-    let server = Sshd::start(DEBUG);
+    let server = Sshd::start(DEBUG_LOG_OPTION);
     let key = server.host_key_line("ed25519");
     for lines in [
         "@revoked * KEY",
@@ -43,7 +43,7 @@ async fn a_revoked_key_is_never_accepted() {
         let known_hosts = server.known_hosts(lines);
         for (pinned, accept_new) in [(true, false), (true, true), (false, false), (false, true)] {
             let pinned = pinned.then(|| key.clone());
-            let target = with(&server.target(), known_hosts.clone(), pinned, accept_new);
+            let target = with_host_key_policy(&server.target(), known_hosts.clone(), pinned, accept_new);
             let error = connect(&target).await.expect_err(lines);
             assert!(
                 matches!(&error, ConnectError::HostKeyRevoked { revoking_line, .. } if revoking_line.contains("known_hosts:")),
@@ -60,7 +60,7 @@ async fn a_revoked_key_is_never_accepted() {
         format!("@revoked * {}", other.host_key_line("ed25519")),
         format!("@revoked * {}", server.host_key_line("ecdsa")),
     ] {
-        let target = with(&server.target(), server.known_hosts(&lines), Some(key.clone()), false);
+        let target = with_host_key_policy(&server.target(), server.known_hosts(&lines), Some(key.clone()), false);
         connect(&target)
             .await
             .unwrap_or_else(|error| panic!("{lines}: {error}"));
@@ -73,16 +73,16 @@ async fn a_revoked_key_in_a_hashed_line_is_not_accepted() {
     let hashed = crate::sshd::hashed_known_hosts(&server, "ed25519");
     let line = std::fs::read_to_string(&hashed).expect("there");
     std::fs::write(&hashed, format!("@revoked {line}")).expect("written");
-    let target = with(&server.target(), hashed, Some(server.host_key_line("ed25519")), false);
+    let target = with_host_key_policy(&server.target(), hashed, Some(server.host_key_line("ed25519")), false);
     let error = connect(&target).await.expect_err("revoked");
     assert!(matches!(error, ConnectError::HostKeyRevoked { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn the_key_of_a_bastion_is_not_accepted_once_revoked() {
-    let (server, bastion) = (Sshd::start(""), Sshd::start(DEBUG));
+    let (server, bastion) = (Sshd::start(""), Sshd::start(DEBUG_LOG_OPTION));
     let key = Some(bastion.host_key_line("ed25519"));
-    let revoking = with(&bastion.target(), bastion.known_hosts("@revoked * KEY"), key, true);
+    let revoking = with_host_key_policy(&bastion.target(), bastion.known_hosts("@revoked * KEY"), key, true);
     let error = connect(&Target {
         bastion: Some(Box::new(revoking)),
         ..server.target()
@@ -98,7 +98,7 @@ async fn the_key_of_a_bastion_is_not_accepted_once_revoked() {
 
 #[tokio::test]
 async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
-    let server = Sshd::start(DEBUG);
+    let server = Sshd::start(DEBUG_LOG_OPTION);
     for lines in [
         "HOST KEY\n@revoked * ssh-ed25519 AAAA",
         "HOST KEY\n@revoked 192.0.2.1",
@@ -108,7 +108,7 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
     ] {
         let known_hosts = server.known_hosts(lines);
         for pinned in [None, Some(server.host_key_line("ed25519"))] {
-            let target = with(&server.target(), known_hosts.clone(), pinned, true);
+            let target = with_host_key_policy(&server.target(), known_hosts.clone(), pinned, true);
             let error = connect(&target).await.expect_err(lines);
             let place = format!("{}:2", known_hosts.display());
             assert!(
@@ -119,9 +119,9 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
     }
     assert_nothing_was_offered(&server);
     // A file that is there and can't be read may revoke as well. The test uses a folder, since root can read every file.
-    let target = with(
+    let target = with_host_key_policy(
         &server.target(),
-        server.folder.path().to_owned(),
+        server.dir.path().to_owned(),
         Some(server.host_key_line("ed25519")),
         false,
     );
@@ -143,28 +143,33 @@ async fn unusable_known_hosts_lines_are_reported_where_they_matter() {
     ] {
         let known_hosts = server.known_hosts(lines);
         // Never taken for the machine's own key.
-        let error = connect(&with(&server.target(), known_hosts.clone(), None, false))
-            .await
-            .expect_err(lines)
-            .to_string();
+        let error = connect(&with_host_key_policy(
+            &server.target(),
+            known_hosts.clone(),
+            None,
+            false,
+        ))
+        .await
+        .expect_err(lines)
+        .to_string();
         let place = format!("{}:1: ", known_hosts.display());
         assert!(
             error.contains("is not known") && error.contains(&place) && error.contains(reason),
             "{error}"
         );
-        let host = connect(&with(&server.target(), known_hosts.clone(), None, true))
+        let host = connect(&with_host_key_policy(&server.target(), known_hosts.clone(), None, true))
             .await
             .expect("accept_new");
         let told: Vec<&str> = host.unusable_known_hosts_lines().collect();
         assert!(told.len() == 1 && told[0].contains(reason), "{told:?}");
         let pinned = Some(server.host_key_line("ed25519"));
-        let host = connect(&with(&server.target(), known_hosts, pinned, true))
+        let host = connect(&with_host_key_policy(&server.target(), known_hosts, pinned, true))
             .await
             .expect("pinned");
         assert_eq!(host.unusable_known_hosts_lines().count(), 0, "it makes no difference");
     }
     let others = server.known_hosts("@cert-authority *.example.org KEY\n192.0.2.1 nonsense");
-    let host = connect(&with(&server.target(), others, None, true))
+    let host = connect(&with_host_key_policy(&server.target(), others, None, true))
         .await
         .expect("accept_new");
     assert_eq!(
@@ -175,8 +180,12 @@ async fn unusable_known_hosts_lines_are_reported_where_they_matter() {
 }
 
 #[tokio::test]
-async fn nothing_is_offered_to_a_machine_that_is_not_believed() {
-    let (server, bastion, other) = (Sshd::start(DEBUG), Sshd::start(DEBUG), Sshd::start(""));
+async fn no_credential_is_offered_to_an_untrusted_machine() {
+    let (server, bastion, other) = (
+        Sshd::start(DEBUG_LOG_OPTION),
+        Sshd::start(DEBUG_LOG_OPTION),
+        Sshd::start(""),
+    );
     let mut target = server.target();
     target.credentials.push(Credential::Password(Secret::new(PASSWORD)));
     let mut wrong = bastion.target();
@@ -213,7 +222,7 @@ async fn only_the_named_key_of_an_agent_is_offered() {
         keys.push(server.path(name));
     }
     keys.push(server.path("user"));
-    let agent = Agent::start(server.folder.path(), &keys);
+    let agent = Agent::start(server.dir.path(), &keys);
     let mut target = server.target();
     let only = |name: &str| Credential::Agent {
         preferred_keys: Vec::new(),

@@ -31,7 +31,7 @@ async fn echo(stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn tunnels_and_scripts_at_once() {
+async fn tunnels_and_scripts_share_a_connection_concurrently() {
     // Keys are exchanged again every few megabytes.
     let server = Sshd::start("RekeyLimit 8M");
     let host = connect(&server.target()).await.expect("connected");
@@ -74,7 +74,7 @@ async fn tunnels_and_scripts_at_once() {
 
 /// Hardened machines forward nothing.
 #[tokio::test]
-async fn connections_go_without_forwarding() {
+async fn tunnels_work_without_tcp_forwarding() {
     let server = Sshd::start("AllowTcpForwarding no");
     let host = connect(&server.target()).await.expect("connected");
     // It closes each connection when it has answered.

@@ -75,9 +75,9 @@ mod tests {
     /// Runs each version of etcd that `tests/setup` has downloaded.
     #[test]
     fn each_etcd_version_reports_a_refused_configuration() {
-        let versions = std::fs::read_dir(etcd_lab::cache_folder().join("etcd"));
+        let versions = std::fs::read_dir(etcd_lab::cache_dir().join("etcd"));
         let versions: Vec<_> = versions.into_iter().flatten().flatten().collect();
-        etcd_lab::needs::has("etcd", !versions.is_empty());
+        etcd_lab::needs::prerequisite("etcd", !versions.is_empty());
         for version in versions {
             let program = version.path().join("etcd");
             for (option, cause) in [

@@ -406,7 +406,7 @@ fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
         let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
         link_tools_except_downloaders(&bin);
         symlink(&program, bin.join(name)).unwrap();
-        etcd_lab::needs::has(name, program.exists()).then_some(bin)
+        etcd_lab::needs::prerequisite(name, program.exists()).then_some(bin)
     };
     ["curl", "wget"].into_iter().filter_map(of).collect()
 }
@@ -535,7 +535,7 @@ fn link_tools_except_downloaders(bin: &Path) {
 
 #[test]
 fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
-    if !etcd_lab::needs::root() {
+    if !etcd_lab::needs::root_privileges() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

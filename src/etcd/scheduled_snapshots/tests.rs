@@ -356,7 +356,7 @@ fn systemd_reads_the_units() {
         .arg("verify")
         .args(files.each_ref().map(AsRef::<Path>::as_ref))
         .output();
-    if !etcd_lab::needs::has("systemd-analyze", verify.is_ok()) {
+    if !etcd_lab::needs::prerequisite("systemd-analyze", verify.is_ok()) {
         return;
     }
     let output = verify.unwrap();

@@ -390,7 +390,7 @@ pub(crate) fn assert_exposure_at_most(most: f64, unit: &str) {
     let version = std::process::Command::new("systemd-analyze").arg("--version").output();
     let version = version.ok().and_then(|said| String::from_utf8(said.stdout).ok());
     let number = version.and_then(|said| said.split(' ').nth(1)?.parse::<u32>().ok());
-    if !etcd_lab::needs::has("systemd-analyze 250", number.is_some_and(|number| number >= 250)) {
+    if !etcd_lab::needs::prerequisite("systemd-analyze 250", number.is_some_and(|number| number >= 250)) {
         return;
     }
     let found = systemd_exposure_score(unit);

@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn busybox_follows_no_link_that_the_members_user_swaps_in() {
-        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
+        if !etcd_lab::needs::root_privileges() || !etcd_lab::needs::program("busybox") {
             return;
         }
         let script = format!(

@@ -246,7 +246,7 @@ fn the_script_runs_in_a_small_shell_too() {
         .args(["--install", "-s"])
         .arg(bin.path())
         .status();
-    if !etcd_lab::needs::has("busybox", install.is_ok_and(|s| s.success())) {
+    if !etcd_lab::needs::prerequisite("busybox", install.is_ok_and(|s| s.success())) {
         return;
     }
     let path = format!("PATH={}", bin.path().display());

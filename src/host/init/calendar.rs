@@ -325,7 +325,7 @@ mod tests {
             .arg("--")
             .arg(text)
             .output();
-        etcd_lab::needs::has("systemd-analyze", output.is_ok());
+        etcd_lab::needs::prerequisite("systemd-analyze", output.is_ok());
         output.ok().map(|output| output.status.success())
     }
 

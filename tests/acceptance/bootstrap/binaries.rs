@@ -7,120 +7,122 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use etcd_lab::{Builder, Lab, cache_folder};
+use etcd_lab::{Lab, LabSpec, cache_dir};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::background_server::BackgroundServer;
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::extent::Extent;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::{one_cluster, status};
-use crate::harness::serving::Serving;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::extent::TestExtent;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::{assert_one_cluster, member_status};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 use serde_json::json;
 
-const VERSION: &str = CHOSEN;
-const PORT: u16 = 8080;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+const FILE_SERVER_PORT: u16 = 8080;
 /// One whose official archive the provider carries the checksum of, and that archive's.
-const KNOWN: &str = "3.5.30";
-const KNOWN_SUM: &str = "a495115162845640be08c6cda069ff961260dbced53207c5a83b1b006ff2ea8e";
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
+const KNOWN_VERSION: &str = "3.5.30";
+const KNOWN_ARCHIVE_SHA256: &str = "a495115162845640be08c6cda069ff961260dbced53207c5a83b1b006ff2ea8e";
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A web server on the controller with an archive that is laid out as the official ones.
 pub(crate) struct FileServer {
-    _serving: Serving,
-    folder: TempDir,
+    _process: BackgroundServer,
+    dir: TempDir,
     url: String,
 }
 
 impl FileServer {
     pub(crate) fn start(lab: &Lab, reader: &str, version: &str) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let name = format!("etcd-v{version}-linux");
-        fs::create_dir(folder.path().join("unpacked"))?;
+        fs::create_dir(dir.path().join("unpacked"))?;
         std::os::unix::fs::symlink(
-            cache_folder().join("etcd").join(version),
-            folder.path().join("unpacked").join(&name),
+            cache_dir().join("etcd").join(version),
+            dir.path().join("unpacked").join(&name),
         )?;
         let packed = Command::new("tar")
             .args(["--dereference", "--use-compress-program=gzip -1", "-cf"])
-            .arg(folder.path().join("etcd.tar.gz"))
+            .arg(dir.path().join("etcd.tar.gz"))
             .arg("-C")
-            .arg(folder.path().join("unpacked"))
+            .arg(dir.path().join("unpacked"))
             .arg(&name)
             .status()?;
         ensure!(packed.success(), "tar: {packed}");
-        let (serving, url) = Serving::files(lab, folder.path(), PORT, reader, "")?;
+        let (serving, url) = BackgroundServer::serve_files(lab, dir.path(), FILE_SERVER_PORT, reader, "")?;
         Ok(Self {
-            _serving: serving,
-            folder,
+            _process: serving,
+            dir,
             url: format!("{url}/etcd.tar.gz"),
         })
     }
 
     fn sha256(&self) -> Result<String> {
-        let sum = Sha256::digest(fs::read(self.archive())?);
+        let sum = Sha256::digest(fs::read(self.archive_path())?);
         Ok(data_encoding::HEXLOWER.encode(&sum))
     }
 
     /// The member's `binary` that fetches the archive.
-    pub(crate) fn binary(&self) -> Result<String> {
+    pub(crate) fn binary_argument(&self) -> Result<String> {
         Ok(format!(
             "{{ url = {}, sha256 = {} }}",
-            quoted(&self.url),
-            quoted(&self.sha256()?)
+            hcl_string(&self.url),
+            hcl_string(&self.sha256()?)
         ))
     }
 
-    fn archive(&self) -> PathBuf {
-        self.folder.path().join("etcd.tar.gz")
+    fn archive_path(&self) -> PathBuf {
+        self.dir.path().join("etcd.tar.gz")
     }
 }
 
 /// Forms a cluster of one on `a1` with the binaries in the usual place, and destroys it without a trace.
-fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
+fn bootstrap_and_destroy(lab: &Lab, terraform: &Terraform, before: &HostFingerprints) -> Result<()> {
     terraform.apply()?;
-    one_cluster(lab, &["a1"])?;
-    ensure!(status(lab, "a1")?.version == VERSION);
+    assert_one_cluster(lab, &["a1"])?;
+    ensure!(member_status(lab, "a1")?.version == ETCD_VERSION);
     let program = lab.exec("a1", "readlink /proc/$(pgrep -xo etcd)/exe")?.ok()?;
     ensure!(
-        Path::new(&program) == Path::new("/usr/local/lib/etcd").join(VERSION).join("etcd"),
+        Path::new(&program) == Path::new("/usr/local/lib/etcd").join(ETCD_VERSION).join("etcd"),
         "etcd runs from {program}"
     );
-    let others = lab.exec("a1", &format!("ls /usr/local/lib/etcd/{VERSION}"))?.ok()?;
+    let others = lab
+        .exec("a1", &format!("ls /usr/local/lib/etcd/{ETCD_VERSION}"))?
+        .ok()?;
     ensure!(
         others.lines().collect::<Vec<_>>() == ["etcd", "etcdctl", "etcdutl"],
         "there are {others}"
     );
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     terraform.destroy()?;
-    before.unchanged(lab)
+    before.assert_unchanged(lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<()> {
-    let lab = Builder::standard(&prefix("binaries")).only(&["a1"]).up()?;
-    let server = FileServer::start(&lab, "a1", VERSION)?;
-    let before = Fingerprint::take(&lab)?;
+fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("binaries")).only_hosts(&["a1"]).start()?;
+    let server = FileServer::start(&lab, "a1", ETCD_VERSION)?;
+    let before = HostFingerprints::take(&lab)?;
     let archive = |sum: &str| {
         format!(
             "{{\n    url = {}\n    sha256 = {}\n  }}",
-            quoted(&server.url),
-            quoted(sum)
+            hcl_string(&server.url),
+            hcl_string(sum)
         )
     };
-    let base = Configuration::new(&lab, &["a1"], VERSION)?.member("on_destroy", quoted("delete_data"));
+    let base = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_member("on_destroy", hcl_string("delete_data"));
     let sum = server.sha256()?;
 
     let terraform = Terraform::new(&lab, "1.11")?;
     let other = "0".repeat(64);
-    terraform.configure(&base.clone().member("binary", archive(&other)).render())?;
+    terraform.write_config_and_init(&base.clone().with_member("binary", archive(&other)).render())?;
     let complaints = terraform.apply_errors()?;
-    ErrorDiagnostic::expect(
+    ErrorDiagnostic::assert_on_attribute(
         &complaints,
         "etcd_member.this[\"a1\"]",
         "binary",
@@ -134,54 +136,55 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
         .stdout;
     ensure!(there.is_empty(), "in spite of the wrong sum there is {there}");
 
-    terraform.write("main.tf", &base.clone().member("binary", archive(&sum)).render())?;
-    forms(&lab, &terraform, &before).context("fetched")?;
+    terraform.write_file("main.tf", &base.clone().with_member("binary", archive(&sum)).render())?;
+    bootstrap_and_destroy(&lab, &terraform, &before).context("fetched")?;
 
-    let folder = cache_folder().join("etcd").join(VERSION);
-    let upload = format!("{{ upload = {} }}", quoted(&folder.display().to_string()));
-    terraform.write("main.tf", &base.clone().member("binary", upload).render())?;
-    forms(&lab, &terraform, &before).context("uploaded")?;
+    let folder = cache_dir().join("etcd").join(ETCD_VERSION);
+    let upload = format!("{{ upload = {} }}", hcl_string(&folder.display().to_string()));
+    terraform.write_file("main.tf", &base.clone().with_member("binary", upload).render())?;
+    bootstrap_and_destroy(&lab, &terraform, &before).context("uploaded")?;
 
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &base
             .clone()
-            .member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }")
+            .with_member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }")
             .render(),
     )?;
-    ErrorDiagnostic::expect(
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
-        &["/opt/etcd/3.5.30", "is etcd 3.5.30", VERSION],
+        &["/opt/etcd/3.5.30", "is etcd 3.5.30", ETCD_VERSION],
     )?;
     terraform.destroy()?;
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }
 
 /// A mirror's archive of a known version must match the known checksum. An unknown version needs the user's checksum.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_known_version_must_match_its_official_checksum() -> Result<()> {
-    let lab = Builder::standard(&prefix("sums")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("sums")).only_hosts(&["a1"]).start()?;
     // An archive of the same version, built by others.
-    let server = FileServer::start(&lab, "a1", KNOWN)?;
-    let before = Fingerprint::take(&lab)?;
-    let binary = format!("{{ url = {} }}", quoted(&server.url));
+    let server = FileServer::start(&lab, "a1", KNOWN_VERSION)?;
+    let before = HostFingerprints::take(&lab)?;
+    let binary = format!("{{ url = {} }}", hcl_string(&server.url));
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = |version| Ok::<_, anyhow::Error>(Configuration::new(&lab, &["a1"], version)?.member("binary", &binary));
-    terraform.configure(&base(KNOWN)?.render())?;
-    ErrorDiagnostic::expect(
+    let base =
+        |version| Ok::<_, anyhow::Error>(Configuration::new(&lab, &["a1"], version)?.with_member("binary", &binary));
+    terraform.write_config_and_init(&base(KNOWN_VERSION)?.render())?;
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
-        &[&server.sha256()?, KNOWN_SUM, "nothing was unpacked"],
+        &[&server.sha256()?, KNOWN_ARCHIVE_SHA256, "nothing was unpacked"],
     )?;
     let there = lab.exec("a1", "ls /usr/local/lib/etcd /var/lib/etcd")?.stdout;
     ensure!(there.is_empty(), "in spite of the wrong sum there is {there}");
 
-    terraform.write("main.tf", &base("3.6.99")?.render())?;
-    ErrorDiagnostic::expect(
+    terraform.write_file("main.tf", &base("3.6.99")?.render())?;
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this",
         "binary",
@@ -189,56 +192,67 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     )?;
 
     // The user's checksum also applies to a file on the server.
-    let host_path = |sum: &str| format!("{{ host_path = \"/opt/etcd/{KNOWN}\", sha256 = {} }}", quoted(sum));
-    let own = lab.exec("a1", &format!("sha256sum </opt/etcd/{KNOWN}/etcd"))?.ok()?;
+    let host_path = |sum: &str| {
+        format!(
+            "{{ host_path = \"/opt/etcd/{KNOWN_VERSION}\", sha256 = {} }}",
+            hcl_string(sum)
+        )
+    };
+    let own = lab
+        .exec("a1", &format!("sha256sum </opt/etcd/{KNOWN_VERSION}/etcd"))?
+        .ok()?;
     let own = own.split_whitespace().next().context("no sum")?;
-    let refused = Configuration::new(&lab, &["a1"], KNOWN)?.member("on_destroy", quoted("delete_data"));
-    terraform.write(
+    let refused =
+        Configuration::new(&lab, &["a1"], KNOWN_VERSION)?.with_member("on_destroy", hcl_string("delete_data"));
+    terraform.write_file(
         "main.tf",
-        &refused.clone().member("binary", host_path(KNOWN_SUM)).render(),
+        &refused
+            .clone()
+            .with_member("binary", host_path(KNOWN_ARCHIVE_SHA256))
+            .render(),
     )?;
-    ErrorDiagnostic::expect(
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "binary",
-        &[own, KNOWN_SUM, "This step changed nothing"],
+        &[own, KNOWN_ARCHIVE_SHA256, "This step changed nothing"],
     )?;
-    terraform.write("main.tf", &refused.member("binary", host_path(own)).render())?;
+    terraform.write_file("main.tf", &refused.with_member("binary", host_path(own)).render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     let state = terraform.attributes("etcd_member.this[\"a1\"]")?;
     ensure!(state["binary_sha256"] == own, "{}", state["binary_sha256"]);
     terraform.destroy()?;
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }
 
 /// A program that was changed shows in the plan, and is put back; members that run it are restarted, and no other.
 #[test]
 fn a_changed_program_is_put_back() -> Result<()> {
-    is_put_back("program", Extent::Core)
+    check_changed_binary_is_restored("program", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_changed_program_restarts_no_other_member() -> Result<()> {
-    is_put_back("program-whole", Extent::Full)
+fn a_changed_binary_restarts_no_other_member() -> Result<()> {
+    check_changed_binary_is_restored("program-whole", TestExtent::Full)
 }
 
-fn is_put_back(name: &str, extent: Extent) -> Result<()> {
-    let hosts = extent.pick(&THREE[1..2], &THREE[..]);
-    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let folder = cache_folder().join("etcd").join(VERSION);
-    let binary = format!("{{ upload = {} }}", quoted(&folder.display().to_string()));
+fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()> {
+    let hosts = extent.pick(&THREE_HOSTS[1..2], &THREE_HOSTS[..]);
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
+    let folder = cache_dir().join("etcd").join(ETCD_VERSION);
+    let binary = format!("{{ upload = {} }}", hcl_string(&folder.display().to_string()));
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(
-        &Configuration::new(&lab, hosts, VERSION)?
-            .member("binary", binary)
+    terraform.write_config_and_init(
+        &Configuration::new(&lab, hosts, ETCD_VERSION)?
+            .with_member("binary", binary)
             .render(),
     )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     let address = "etcd_member.this[\"b1\"]";
-    let installed = format!("/usr/local/lib/etcd/{VERSION}/etcd");
+    let installed = format!("/usr/local/lib/etcd/{ETCD_VERSION}/etcd");
     let sum = |path: &str| -> Result<String> {
         let said = lab.exec("b1", &format!("sha256sum <{path}"))?.ok()?;
         Ok(said.split_whitespace().next().context("no sum")?.to_owned())
@@ -286,7 +300,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         "program-differs: the binary differs from the binary that the last apply installed",
     )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ensure!(sum(&installed)? == right, "the program was not put back");
     ensure!(
         processes()? == before,
@@ -302,7 +316,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         "program-differs: the binary differs from the binary that the last apply installed",
     )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     let after = processes()?;
     for ((host, old), new) in hosts.iter().zip(&before).zip(&after) {
         ensure!(
@@ -311,7 +325,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         );
     }
     ensure!(sum("/proc/$(systemctl show --value -p MainPID etcd-main)/exe")? == right);
-    one_cluster(&lab, hosts)?;
+    assert_one_cluster(&lab, hosts)?;
 
     // The file was put back by hand, and the process still runs the other one.
     let keep = format!(
@@ -323,18 +337,23 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         "process-differs: the running etcd differs from the binary that is now on disk",
     )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ensure!(sum("/proc/$(systemctl show --value -p MainPID etcd-main)/exe")? == right);
 
     // A state of a provider that did not know the sum yet, and wrote its private state as words.
-    let file = terraform.work().join("terraform.tfstate");
+    let file = terraform.work_dir().join("terraform.tfstate");
     let mut state: serde_json::Value = serde_json::from_str(&fs::read_to_string(&file)?)?;
     let (mut forgotten, mut words) = (0, 0);
     for resource in state["resources"].as_array_mut().context("no resources")? {
         for instance in resource["instances"].as_array_mut().into_iter().flatten() {
             let attributes = instance["attributes"].as_object_mut();
             forgotten += usize::from(attributes.is_some_and(|all| all.remove("binary_sha256").is_some()));
-            if let Some(private) = instance["private"].as_str().map(in_old_form).transpose()?.flatten() {
+            if let Some(private) = instance["private"]
+                .as_str()
+                .map(to_legacy_private_state)
+                .transpose()?
+                .flatten()
+            {
                 instance["private"] = private.into();
                 words += 1;
             }
@@ -343,7 +362,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
     ensure!(forgotten == hosts.len() && words == hosts.len(), "{forgotten}, {words}");
     fs::write(&file, serde_json::to_string(&state)?)?;
     let before = processes()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     let said = terraform.apply()?;
     ensure!(said.contains("No changes") || said.contains("0 changed"), "{said}");
     ensure!(processes()? == before && terraform.attributes(address)?["binary_sha256"] == right.as_str());
@@ -351,7 +370,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
 }
 
 /// Private state as earlier providers wrote it; `None` if there is no object in it. The text before the last line is the same in both forms.
-fn in_old_form(private: &str) -> Result<Option<String>> {
+fn to_legacy_private_state(private: &str) -> Result<Option<String>> {
     let private = String::from_utf8(STANDARD.decode(private)?)?;
     let start = private.rfind('\n').map_or(0, |end| end + 1);
     let (remembered, own) = private.split_at(start);
@@ -363,24 +382,26 @@ fn in_old_form(private: &str) -> Result<Option<String>> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_upload_does_not_use_up_the_members_time() -> Result<()> {
-    let lab = Builder::standard(&prefix("slow-upload")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("slow-upload"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = etcd_lab::cache_folder().join("etcd/3.6.16");
+    let folder = etcd_lab::cache_dir().join("etcd/3.6.16");
     let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?
-        .member("binary", format!("{{ upload = {folder:?} }}"))
-        .member("timeouts", "{ create = \"30s\" }");
+        .with_member("binary", format!("{{ upload = {folder:?} }}"))
+        .with_member("timeouts", "{ create = \"30s\" }");
     terraform.converge(&configuration.clone().members_on(&[]).render())?;
     let interface = terraform
-        .shell("ip -o route get 203.0.113.11 | sed 's/.* dev \\([^ ]*\\).*/\\1/'")?
+        .run_shell("ip -o route get 203.0.113.11 | sed 's/.* dev \\([^ ]*\\).*/\\1/'")?
         .ok()?;
     terraform
-        .shell(&format!(
+        .run_shell(&format!(
             "tc qdisc replace dev {interface} root tbf rate 4mbit burst 16k latency 200ms"
         ))?
         .ok()?;
     terraform.converge(&configuration.render())?;
     // Uncompressed, the three programs have more than 60 MB.
-    let received = crate::harness::outside::on(&lab, "a1", "cat /sys/class/net/eth0/statistics/rx_bytes")?;
+    let received = crate::harness::observe::run_on(&lab, "a1", "cat /sys/class/net/eth0/statistics/rx_bytes")?;
     ensure!(received.parse::<u64>()? < 35_000_000, "{received} bytes");
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod binaries;
 mod forming;
-mod own_programs;
 pub(crate) mod preflight;
 pub(crate) mod rebootstrap;
 mod refusals;
 mod server;
+mod user_binaries;

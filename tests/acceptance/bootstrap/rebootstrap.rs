@@ -1,20 +1,20 @@
 //! Plans that would take a founded cluster away and make an empty one in its place, and the way back from data that was set aside.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::extent::Extent;
-use crate::harness::outside::{ctl, member_list, started};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::extent::TestExtent;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{member_list, member_start_times, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// The error of a plan with these arguments.
-pub(crate) fn refused(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
+pub(crate) fn plan_error(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
     let plan = [&["plan", "-input=false", "-no-color"], arguments].concat();
     let said = terraform.run(&plan)?;
     ensure!(!said.success(), "the plan succeeded:\n{}", said.stdout);
@@ -28,7 +28,7 @@ pub(crate) fn refused(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<S
 }
 
 /// The same, where another alias of the provider has these blocks.
-pub(crate) fn by_another_alias(text: &str, blocks: &[&str]) -> Result<String> {
+pub(crate) fn move_to_provider_alias(text: &str, blocks: &[&str]) -> Result<String> {
     let start = text.find("provider \"etcd\" {").context("no provider")?;
     let end = start + text[start..].find("\n}\n").context("no end")? + 3;
     let office = text[start..end].replace("provider \"etcd\" {", "provider \"etcd\" {\n  alias = \"office\"");
@@ -41,25 +41,25 @@ pub(crate) fn by_another_alias(text: &str, blocks: &[&str]) -> Result<String> {
 
 #[test]
 fn a_bootstrapped_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
-    is_not_replaced("refound", Extent::Core)
+    check_cluster_is_not_replaced("refound", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> {
-    is_not_replaced("refound-whole", Extent::Full)
+    check_cluster_is_not_replaced("refound-whole", TestExtent::Full)
 }
 
-fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
+fn check_cluster_is_not_replaced(name: &str, extent: TestExtent) -> Result<()> {
     let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
-    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let scene = Scene::bootstrap(&lab, hosts)?;
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
+    let scene = ClusterFixture::bootstrap(&lab, hosts)?;
     let terraform = &scene.terraform;
     terraform.apply()?;
-    ctl(&lab, "a1", "put kept yes")?;
-    let before = started(&lab, hosts)?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    let before = member_start_times(&lab, hosts)?;
     let writer = Writer::start(&lab, hosts)?;
-    let base = Configuration::new(&lab, hosts, VERSION)?.render();
+    let base = Configuration::new(&lab, hosts, ETCD_VERSION)?.render();
     let would_be_empty = "Code: cluster-replaced-by-empty";
 
     // A new resource address is refused with an error, in any order of calls, and without a refresh too.
@@ -68,60 +68,60 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
         .replace("etcd_cluster.main", "etcd_cluster.other");
     let all = elsewhere.replace("\"etcd_member\" \"this\"", "\"etcd_member\" \"node\"");
     for text in [&elsewhere, &all] {
-        terraform.write("main.tf", text)?;
+        terraform.write_file("main.tf", text)?;
         for arguments in [&[][..], &["-refresh=false"], &["-parallelism=1"]] {
-            let said = refused(terraform, arguments)?;
+            let said = plan_error(terraform, arguments)?;
             ensure!(said.contains(would_be_empty), "{said}");
             ensure!(said.contains("moved { from = etcd_cluster.<old>"), "{said}");
         }
     }
     // With another alias of the provider, which is a process of its own.
-    let aliased = by_another_alias(&all, &["\"etcd_cluster\" \"other\" {", "\"etcd_member\" \"node\" {"])?;
-    terraform.write("main.tf", &aliased)?;
+    let aliased = move_to_provider_alias(&all, &["\"etcd_cluster\" \"other\" {", "\"etcd_member\" \"node\" {"])?;
+    terraform.write_file("main.tf", &aliased)?;
     for arguments in [&[][..], &["-parallelism=1"]] {
-        let said = refused(terraform, arguments)?;
+        let said = plan_error(terraform, arguments)?;
         ensure!(said.contains(would_be_empty), "{said}");
     }
     // Followed word by word.
     let moved = "moved {\n  from = etcd_cluster.main\n  to   = etcd_cluster.other\n}\nmoved {\n  from = etcd_member.this\n  to   = etcd_member.node\n}\n";
-    terraform.write("main.tf", &(all + moved))?;
+    terraform.write_file("main.tf", &(all + moved))?;
     let said = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(said.contains("0 to add, 0 to change, 0 to destroy"), "{said}");
 
     // Another name: at the same address, and at another one.
-    terraform.write("main.tf", &base.replace("name = \"main\"", "name = \"prod\""))?;
-    let said = refused(terraform, &[])?;
+    terraform.write_file("main.tf", &base.replace("name = \"main\"", "name = \"prod\""))?;
+    let said = plan_error(terraform, &[])?;
     ensure!(
         said.contains("Code: cluster-identity-changed") && said.contains("(\"main\")"),
         "{said}"
     );
-    terraform.write("main.tf", &elsewhere.replace("name = \"main\"", "name = \"prod\""))?;
-    let said = refused(terraform, &[])?;
+    terraform.write_file("main.tf", &elsewhere.replace("name = \"main\"", "name = \"prod\""))?;
+    let said = plan_error(terraform, &[])?;
     ensure!(
         said.contains(would_be_empty) && said.contains("Write `name = \"main\"` again"),
         "{said}"
     );
 
-    terraform.write("main.tf", &base)?;
-    let said = refused(terraform, &["-replace=etcd_cluster.main"])?;
+    terraform.write_file("main.tf", &base)?;
+    let said = plan_error(terraform, &["-replace=etcd_cluster.main"])?;
     ensure!(said.contains(would_be_empty) && said.contains("leave it out"), "{said}");
 
     // The state was lost.
-    let kept = std::fs::read(terraform.work().join("terraform.tfstate"))?;
-    terraform.forget()?;
-    let said = terraform.apply_fails()?;
+    let kept = std::fs::read(terraform.work_dir().join("terraform.tfstate"))?;
+    terraform.delete_state()?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("Cluster main can't be bootstrapped") && said.contains("import {"),
         "{said}"
     );
     ensure!(!said.contains("destroy"), "{said}");
-    std::fs::write(terraform.work().join("terraform.tfstate"), kept)?;
+    std::fs::write(terraform.work_dir().join("terraform.tfstate"), kept)?;
 
     // Protected.
-    let protected = Configuration::new(&lab, hosts, VERSION)?.cluster("deletion_protection", "true");
-    terraform.write("main.tf", &protected.render())?;
+    let protected = Configuration::new(&lab, hosts, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
+    terraform.write_file("main.tf", &protected.render())?;
     terraform.apply()?;
-    let said = refused(terraform, &["-destroy"])?;
+    let said = plan_error(terraform, &["-destroy"])?;
     ensure!(
         said.contains("The cluster main is protected from being destroyed"),
         "{said}"
@@ -131,25 +131,28 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
             .run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?
             .success()
     );
-    ensure!(started(&lab, hosts)? == before, "members were stopped");
-    writer.stop()?.nothing_lost()?;
-    scene.is_whole()?;
-    terraform.write("main.tf", &protected.cluster("deletion_protection", "false").render())?;
+    ensure!(member_start_times(&lab, hosts)? == before, "members were stopped");
+    writer.stop()?.assert_nothing_lost()?;
+    scene.assert_healthy()?;
+    terraform.write_file(
+        "main.tf",
+        &protected.with_cluster("deletion_protection", "false").render(),
+    )?;
     terraform.apply()?;
     terraform.destroy()?;
-    if extent == Extent::Core {
+    if extent == TestExtent::Core {
         return Ok(());
     }
-    back_from_what_was_set_aside(&lab, terraform, &base)
+    recover_moved_aside_data(&lab, terraform, &base)
 }
 
 /// The guide on disaster recovery, word by word.
-pub(crate) fn back_from_what_was_set_aside(lab: &Lab, terraform: &Terraform<'_>, base: &str) -> Result<()> {
-    terraform.write("main.tf", base)?;
+pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, base: &str) -> Result<()> {
+    terraform.write_file("main.tf", base)?;
     let said = terraform.apply()?;
     ensure!(said.contains("Code: founded-empty"), "{said}");
     ensure!(said.contains("/var/lib/etcd/main.removed-"), "{said}");
-    ensure!(ctl(lab, "a1", "get kept")?.trim().is_empty());
+    ensure!(run_etcdctl(lab, "a1", "get kept")?.trim().is_empty());
     terraform.destroy()?;
 
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/disaster-recovery.md"))?;
@@ -166,19 +169,20 @@ pub(crate) fn back_from_what_was_set_aside(lab: &Lab, terraform: &Terraform<'_>,
     let aside = lab.exec("a1", "ls -d /var/lib/etcd/main.removed-* | head -n 1")?.ok()?;
     let commands = commands
         .replace("/var/lib/etcd/main.removed-20260101T000000Z", aside.trim())
-        .replace("/usr/local/lib/etcd/3.6.16", &format!("/opt/etcd/{VERSION}"));
+        .replace("/usr/local/lib/etcd/3.6.16", &format!("/opt/etcd/{ETCD_VERSION}"));
     let said = lab.exec("a1", &format!("set -eu\n{commands}"))?.ok()?;
     ensure!(said.to_lowercase().contains("revision"), "{said}");
     let snapshot = lab.exec("a1", "base64 -w0 /root/main.db")?.ok()?;
-    terraform.write("main.db.base64", snapshot.trim())?;
-    terraform.shell("base64 -d main.db.base64 >main.db")?;
-    let restore = Configuration::new(lab, &HOSTS, VERSION)?.cluster("restore", "{ snapshot_file = \"main.db\" }");
-    terraform.write("main.tf", &restore.render())?;
+    terraform.write_file("main.db.base64", snapshot.trim())?;
+    terraform.run_shell("base64 -d main.db.base64 >main.db")?;
+    let restore =
+        Configuration::new(lab, &HOSTS, ETCD_VERSION)?.with_cluster("restore", "{ snapshot_file = \"main.db\" }");
+    terraform.write_file("main.tf", &restore.render())?;
     terraform.apply()?;
     for host in HOSTS {
-        ensure!(ctl(lab, host, "get kept --print-value-only")?.trim() == "yes");
+        ensure!(run_etcdctl(lab, host, "get kept --print-value-only")?.trim() == "yes");
         ensure!(member_list(lab, host)?.len() == 3);
     }
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     Ok(())
 }

@@ -3,37 +3,37 @@
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use etcd_lab::{Builder, HostSpec, Lab, PASSWORD};
+use etcd_lab::{HostSpec, Lab, LabSpec, PASSWORD};
 
-use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::eventually;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::eventually;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const CLUSTER: &str = "etcd_cluster.main";
+const CLUSTER_ADDRESS: &str = "etcd_cluster.main";
 
 /// Configurations of one lab that are to be refused.
-pub(crate) struct Wrong<'a> {
+pub(crate) struct RefusalTester<'a> {
     lab: &'a Lab,
     /// Where they are applied.
     pub terraform: Terraform<'a>,
 }
 
-impl<'a> Wrong<'a> {
+impl<'a> RefusalTester<'a> {
     /// With a configuration that is good.
     pub(crate) fn new(lab: &'a Lab, terraform: &str, good: &Configuration) -> Result<Self> {
         let terraform = Terraform::new(lab, terraform)?;
-        terraform.configure(&good.render())?;
+        terraform.write_config_and_init(&good.render())?;
         Ok(Self { lab, terraform })
     }
 
     /// Applies from an empty state, wants an error with the words on the attribute of the block at `address`, and the hosts as
     /// they were.
-    pub(crate) fn refused(
+    pub(crate) fn assert_refused_without_change(
         &self,
         what: &str,
         configuration: &Configuration,
@@ -41,13 +41,13 @@ impl<'a> Wrong<'a> {
         attribute: &str,
         words: &[&str],
     ) -> Result<()> {
-        let before = Fingerprint::take(self.lab)?;
-        self.complains(what, configuration, address, attribute, words)?;
-        before.unchanged(self.lab).with_context(|| what.to_owned())
+        let before = HostFingerprints::take(self.lab)?;
+        self.assert_error_on_attribute(what, configuration, address, attribute, words)?;
+        before.assert_unchanged(self.lab).with_context(|| what.to_owned())
     }
 
     /// The same without a look at the hosts, so that several refusals can share one. Returns all errors.
-    pub(crate) fn complains(
+    pub(crate) fn assert_error_on_attribute(
         &self,
         what: &str,
         configuration: &Configuration,
@@ -55,88 +55,95 @@ impl<'a> Wrong<'a> {
         attribute: &str,
         words: &[&str],
     ) -> Result<Vec<ErrorDiagnostic>> {
-        self.terraform.forget()?;
-        self.terraform.write("main.tf", &configuration.render())?;
+        self.terraform.delete_state()?;
+        self.terraform.write_file("main.tf", &configuration.render())?;
         let complaints = self.terraform.apply_errors().with_context(|| what.to_owned())?;
-        ErrorDiagnostic::expect(&complaints, address, attribute, words).with_context(|| what.to_owned())?;
+        ErrorDiagnostic::assert_on_attribute(&complaints, address, attribute, words)
+            .with_context(|| what.to_owned())?;
         Ok(complaints)
     }
 }
 
 /// All servers with little patience, and an `ssh` that an error about the connection can point to.
-fn impatient(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
+fn config_with_short_timeouts(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
     hosts
         .iter()
-        .try_fold(Configuration::new(lab, hosts, CHOSEN)?, |all, host| {
+        .try_fold(Configuration::new(lab, hosts, TESTED_ETCD_VERSION)?, |all, host| {
             let own = format!("{{ port = {} }}", lab.ssh_port(host)?);
             Ok(all
-                .server(host, "ssh", own)
-                .server(host, "timeouts", "{ create = \"15s\" }"))
+                .with_server(host, "ssh", own)
+                .with_server(host, "timeouts", "{ create = \"15s\" }"))
         })
 }
 
 #[test]
-fn what_the_configuration_gets_wrong() -> Result<()> {
-    let lab = Builder::standard(&prefix("wrong-plan")).only(&HOSTS).up()?;
-    let good = Configuration::new(&lab, &HOSTS, CHOSEN)?;
-    let wrong = Wrong::new(&lab, "1.11", &good)?;
-    let before = Fingerprint::take(&lab)?;
+fn configuration_mistakes_are_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("wrong-plan"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    let good = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?;
+    let wrong = RefusalTester::new(&lab, "1.11", &good)?;
+    let before = HostFingerprints::take(&lab)?;
     let member = "etcd_member.this";
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "two servers of one name",
-        &good.clone().server("b1", "name", quoted("a1")),
-        CLUSTER,
+        &good.clone().with_server("b1", "name", hcl_string("a1")),
+        CLUSTER_ADDRESS,
         "servers",
         &["2 servers are named a1"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "two that look the same from a third",
-        &good.clone().server("b1", "public_address", quoted("203.0.113.11")),
-        CLUSTER,
+        &good
+            .clone()
+            .with_server("b1", "public_address", hcl_string("203.0.113.11")),
+        CLUSTER_ADDRESS,
         "servers",
         &["from c1", "a1", "b1", "203.0.113.11"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "no public address",
         &good
             .clone()
-            .without("b1", "public_address")
-            .server("b1", "ssh", "{ host = \"203.0.113.21\" }"),
-        CLUSTER,
+            .without_server_argument("b1", "public_address")
+            .with_server("b1", "ssh", "{ host = \"203.0.113.21\" }"),
+        CLUSTER_ADDRESS,
         "servers",
         &["b1", "public_address"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "an address that is none",
-        &good.clone().server("b1", "private_address", quoted("10.0.0.300")),
+        &good
+            .clone()
+            .with_server("b1", "private_address", hcl_string("10.0.0.300")),
         "etcd_server.b1",
         "private_address",
         &["10.0.0.300"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "etcd too old",
-        &good.clone().member("version", quoted("3.3.27")),
+        &good.clone().with_member("version", hcl_string("3.3.27")),
         member,
         "version",
         &["3.3.27", "3.4"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "an option that is ours",
-        &good.clone().member("config", "{ \"initial-cluster\" = \"x\" }"),
+        &good.clone().with_member("config", "{ \"initial-cluster\" = \"x\" }"),
         member,
         "config",
         &["initial-cluster", "servers"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "an option that is none",
-        &good.clone().member("config", "{ \"no-such-option\" = \"x\" }"),
+        &good.clone().with_member("config", "{ \"no-such-option\" = \"x\" }"),
         member,
         "config",
         &["no-such-option"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "a checksum that is none",
-        &good.clone().member(
+        &good.clone().with_member(
             "binary",
             "{ url = \"http://203.0.113.100/etcd.tar.gz\", sha256 = \"12\" }",
         ),
@@ -144,32 +151,36 @@ fn what_the_configuration_gets_wrong() -> Result<()> {
         "binary",
         &["\"12\"", "SHA-256", "64"],
     )?;
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }
 
 #[test]
-fn what_a_server_is_not() -> Result<()> {
-    let lab = Builder::standard(&prefix("wrong-server"))
-        .only(&["b1"])
-        .host(
+fn unusable_servers_and_credentials_are_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("wrong-server"))
+        .only_hosts(&["b1"])
+        .with_host(
             HostSpec::new("bare", "A", [10, 0, 0, 4])
                 .one_to_one([203, 0, 113, 14])
                 .ssh_only(),
         )
-        .up()?;
-    let good = impatient(&lab, &["b1"])?;
-    let wrong = Wrong::new(&lab, "1.15", &good)?;
-    let before = Fingerprint::take(&lab)?;
-    wrong.complains(
+        .start()?;
+    let good = config_with_short_timeouts(&lab, &["b1"])?;
+    let wrong = RefusalTester::new(&lab, "1.15", &good)?;
+    let before = HostFingerprints::take(&lab)?;
+    wrong.assert_error_on_attribute(
         "an address that is not on the machine",
-        &good.clone().server("b1", "private_address", quoted("10.0.0.99")),
+        &good
+            .clone()
+            .with_server("b1", "private_address", hcl_string("10.0.0.99")),
         "etcd_server.b1",
         "private_address",
         &["b1", "10.0.0.99", "10.0.0.11"],
     )?;
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "a host that is not there",
-        &good.clone().server("b1", "public_address", quoted("203.0.113.99")),
+        &good
+            .clone()
+            .with_server("b1", "public_address", hcl_string("203.0.113.99")),
         "etcd_server.b1",
         "ssh",
         &["b1", "203.0.113.99"],
@@ -181,9 +192,11 @@ fn what_a_server_is_not() -> Result<()> {
         .arg(&key)
         .status()?;
     anyhow::ensure!(made.success(), "ssh-keygen: {made}");
-    wrong.complains(
+    wrong.assert_error_on_attribute(
         "a key that opens nothing",
-        &good.clone().ssh("private_key_file", quoted(&key.display().to_string())),
+        &good
+            .clone()
+            .with_ssh("private_key_file", hcl_string(&key.display().to_string())),
         "etcd_server.b1",
         "ssh",
         &["admin@203.0.113.21", "authentication failed", "publickey"],
@@ -203,11 +216,11 @@ fn what_a_server_is_not() -> Result<()> {
         ),
         ("no sudo password", "ops", None, "sudo asks for a password"),
     ] {
-        let mut configuration = good.clone().ssh("user", quoted(user));
+        let mut configuration = good.clone().with_ssh("user", hcl_string(user));
         if let Some(password) = password {
-            configuration = configuration.ssh("sudo", format!("{{ password = {} }}", quoted(password)));
+            configuration = configuration.with_ssh("sudo", format!("{{ password = {} }}", hcl_string(password)));
         }
-        wrong.complains(
+        wrong.assert_error_on_attribute(
             what,
             &configuration,
             "etcd_server.b1",
@@ -215,17 +228,17 @@ fn what_a_server_is_not() -> Result<()> {
             &[&format!("{user}@"), word],
         )?;
     }
-    let bare = Configuration::new(&lab, &["bare"], CHOSEN)?;
-    wrong.complains(
+    let bare = Configuration::new(&lab, &["bare"], TESTED_ETCD_VERSION)?;
+    wrong.assert_error_on_attribute(
         "no systemd",
         &bare,
         "etcd_server.bare",
         "resource",
         &["bare", "systemd"],
     )?;
-    before.unchanged(&lab)?;
+    before.assert_unchanged(&lab)?;
     lab.change_host_key("b1")?;
-    wrong.refused(
+    wrong.assert_refused_without_change(
         "a changed host key",
         &good,
         "etcd_server.b1",
@@ -235,10 +248,12 @@ fn what_a_server_is_not() -> Result<()> {
 }
 
 #[test]
-fn what_stands_in_the_way() -> Result<()> {
-    let lab = Builder::standard(&prefix("wrong-host")).only(&HOSTS).up()?;
-    let good = impatient(&lab, &HOSTS)?;
-    let wrong = Wrong::new(&lab, "1.15", &good)?;
+fn a_taken_port_foreign_data_and_a_down_server_are_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("wrong-host"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    let good = config_with_short_timeouts(&lab, &HOSTS)?;
+    let wrong = RefusalTester::new(&lab, "1.15", &good)?;
 
     let mut listener = lab
         .command_on("b1", "nc")?
@@ -248,17 +263,29 @@ fn what_stands_in_the_way() -> Result<()> {
     eventually("nc listens", || {
         Ok(!lab.exec("b1", "ss -Hltn 'sport = :2380'")?.stdout.is_empty())
     })?;
-    wrong.refused("a port that is taken", &good, CLUSTER, "servers", &["b1", "2380", "nc"])?;
+    wrong.assert_refused_without_change(
+        "a port that is taken",
+        &good,
+        CLUSTER_ADDRESS,
+        "servers",
+        &["b1", "2380", "nc"],
+    )?;
     lab.exec("b1", "pkill -x nc")?;
     listener.wait()?;
 
     lab.write_file("c1", "/var/lib/etcd/main/member/wal/0.wal", b"somebody else's")?;
-    wrong.refused("foreign data", &good, CLUSTER, "servers", &["c1", "/var/lib/etcd/main"])?;
+    wrong.assert_refused_without_change(
+        "foreign data",
+        &good,
+        CLUSTER_ADDRESS,
+        "servers",
+        &["c1", "/var/lib/etcd/main"],
+    )?;
     lab.exec("c1", "rm -r /var/lib/etcd")?.ok()?;
 
     // A server that is there when it is looked at, and gone when the cluster is to be founded.
     lab.power_off("b1")?;
-    wrong.refused(
+    wrong.assert_refused_without_change(
         "a server that is down",
         &good,
         "etcd_server.b1",

@@ -3,48 +3,48 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, one_cluster, status, to_lead};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_status, move_leader_to, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = CHOSEN;
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// The changes of a plan: old and new values, by resource and attribute.
-type Changes = BTreeMap<String, BTreeMap<String, (Value, Value)>>;
+type PlannedChanges = BTreeMap<String, BTreeMap<String, (Value, Value)>>;
 
 /// A cluster that the test changes by hand.
-struct Toy<'a> {
+struct DriftedCluster<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
 }
 
-impl<'a> Toy<'a> {
+impl<'a> DriftedCluster<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
-        terraform.configure(&Configuration::new(lab, &THREE, ETCD)?.render())?;
+        terraform.write_config_and_init(&Configuration::new(lab, &THREE_HOSTS, ETCD_VERSION)?.render())?;
         terraform.apply()?;
-        terraform.nothing_to_do()?;
+        terraform.assert_empty_plan()?;
         Ok(Self { lab, terraform })
     }
 
-    fn on(&self, host: &str, script: &str) -> Result<String> {
+    fn run_on(&self, host: &str, script: &str) -> Result<String> {
         self.lab.exec(host, script)?.ok().context(script.to_owned())
     }
 
-    fn changes(&self) -> Result<Changes> {
+    fn planned_changes(&self) -> Result<PlannedChanges> {
         self.terraform
             .run(&["plan", "-input=false", "-out=the.plan"])?
             .ok()
             .context("terraform plan")?;
         let plan: Value = serde_json::from_str(&self.terraform.run(&["show", "-json", "the.plan"])?.ok()?)?;
-        let mut changes = Changes::new();
+        let mut changes = PlannedChanges::new();
         for resource in plan["resource_changes"].as_array().into_iter().flatten() {
             let change = &resource["change"];
             let address = resource["address"].as_str().unwrap_or_default();
@@ -74,8 +74,8 @@ impl<'a> Toy<'a> {
     }
 
     /// Wants the plan to change these attributes of this one resource, and nothing else; returns what they are now.
-    fn only(&self, address: &str, attributes: &[&str]) -> Result<BTreeMap<String, Value>> {
-        let mut changes = self.changes()?;
+    fn assert_plan_changes_only(&self, address: &str, attributes: &[&str]) -> Result<BTreeMap<String, Value>> {
+        let mut changes = self.planned_changes()?;
         let of_it = changes.remove(address).unwrap_or_default();
         let names: Vec<&str> = of_it.keys().map(String::as_str).collect();
         ensure!(
@@ -86,51 +86,53 @@ impl<'a> Toy<'a> {
     }
 
     /// Applies, and wants all to be well.
-    fn mended(&self) -> Result<()> {
+    fn apply_and_assert_healthy(&self) -> Result<()> {
         self.terraform.apply()?;
-        self.terraform.nothing_to_do()?;
-        one_cluster(self.lab, &THREE)?;
+        self.terraform.assert_empty_plan()?;
+        assert_one_cluster(self.lab, &THREE_HOSTS)?;
         Ok(())
     }
 
-    fn restarts(&self) -> Result<Vec<String>> {
+    fn member_processes(&self) -> Result<Vec<String>> {
         let script = "systemctl show -p MainPID -p ActiveEnterTimestamp etcd-main";
-        THREE.iter().map(|host| self.on(host, script)).collect()
+        THREE_HOSTS.iter().map(|host| self.run_on(host, script)).collect()
     }
 }
 
-fn member(server: &str) -> String {
+fn member_address(server: &str) -> String {
     format!("etcd_member.this[{server:?}]")
 }
 
 /// Repairing a service that is stopped, disabled or without certificates restarts no other member.
 #[test]
-fn services_files_and_hosts_are_mended() -> Result<()> {
-    let lab = Builder::standard(&prefix("drift")).only(&THREE).up()?;
-    let toy = Toy::new(&lab)?;
-    let running = toy.restarts()?;
+fn services_files_and_hosts_are_repaired() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("drift"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let toy = DriftedCluster::new(&lab)?;
+    let running = toy.member_processes()?;
 
     // A plan and an apply without changes write nothing on any server. (/run and /var/log change with every login.)
-    for host in THREE {
-        toy.on(host, "touch /run/marker; sleep 0.05; touch /run/marker")?;
+    for host in THREE_HOSTS {
+        toy.run_on(host, "touch /run/marker; sleep 0.05; touch /run/marker")?;
     }
-    toy.terraform.nothing_to_do()?;
+    toy.terraform.assert_empty_plan()?;
     ensure!(
         toy.terraform.apply()?.contains("No changes"),
         "an apply changes something"
     );
-    for host in THREE {
+    for host in THREE_HOSTS {
         let script = "find / -xdev -newercm /run/marker -not -path /run -not -path '/var/lib/etcd/main/*' -not -path '/var/log/*' -not -path '/proc/*' -not -path '/sys/*'";
-        let written = toy.on(host, script)?;
+        let written = toy.run_on(host, script)?;
         ensure!(written.is_empty(), "written on {host}:\n{written}");
     }
 
     // The service is disabled, and its guard and one key are deleted, while it runs.
-    toy.on("b1", "systemctl disable --quiet etcd-main; rm /etc/etcd/main/guard")?;
-    toy.on("b1", "rm /etc/etcd/main/pki/server.key")?;
+    toy.run_on("b1", "systemctl disable --quiet etcd-main; rm /etc/etcd/main/guard")?;
+    toy.run_on("b1", "rm /etc/etcd/main/pki/server.key")?;
     // Without the key it takes part in the cluster, and answers no client.
-    let before = toy.only(
-        &member("b1"),
+    let before = toy.assert_plan_changes_only(
+        &member_address("b1"),
         &[
             "certificate_expiry",
             "certificate_serials",
@@ -150,8 +152,8 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
             }),
         "{drift}"
     );
-    toy.mended()?;
-    toy.on(
+    toy.apply_and_assert_healthy()?;
+    toy.run_on(
         "b1",
         "systemctl is-enabled --quiet etcd-main && test -x /etc/etcd/main/guard",
     )?;
@@ -160,31 +162,31 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     let edit =
         |script: &str| format!("cp /etc/hosts /tmp/hosts && sed '{script}' /tmp/hosts >/etc/hosts && rm /tmp/hosts");
     for host in ["a1", "c1"] {
-        toy.on(host, "systemctl stop etcd-hosts@main.path etcd-hosts@main.service")?;
+        toy.run_on(host, "systemctl stop etcd-hosts@main.path etcd-hosts@main.service")?;
     }
-    toy.on(
+    toy.run_on(
         "a1",
         &edit(r"s/^203.0.113.21 b1/203.0.113.99 b1/; s/^# END etcd/10.9.9.9 stranger\n&/"),
     )?;
-    toy.on("c1", &edit("/^# BEGIN etcd/,/^# END etcd/d"))?;
-    let before = toy.only("etcd_cluster.main", &["members"])?;
+    toy.run_on("c1", &edit("/^# BEGIN etcd/,/^# END etcd/d"))?;
+    let before = toy.assert_plan_changes_only("etcd_cluster.main", &["members"])?;
     let seen = |server: &str| before["members"][server]["peers"].as_str().unwrap_or("none").to_owned();
     ensure!(
         seen("a1").contains("b1 203.0.113.99") && seen("a1").contains("stranger 10.9.9.9"),
         "{before:#?}"
     );
     ensure!(seen("c1").is_empty(), "{before:#?}");
-    toy.mended()?;
+    toy.apply_and_assert_healthy()?;
     ensure!(
-        toy.restarts()? == running,
+        toy.member_processes()? == running,
         "a member was restarted: {:?}",
-        toy.restarts()
+        toy.member_processes()
     );
 
     // The service is stopped, and its certificate for peers is gone.
-    toy.on("c1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?;
-    let before = toy.only(
-        &member("c1"),
+    toy.run_on("c1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?;
+    let before = toy.assert_plan_changes_only(
+        &member_address("c1"),
         &[
             "certificate_expiry",
             "certificate_serials",
@@ -198,70 +200,75 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
         before["drift"] == serde_json::json!({"/etc/etcd/main/pki/peer.crt": "certificate-missing"}),
         "{before:#?}"
     );
-    toy.mended()?;
+    toy.apply_and_assert_healthy()?;
 
     // All are stopped, and come back one after the other.
-    for host in THREE {
-        toy.on(host, "systemctl stop etcd-main")?;
+    for host in THREE_HOSTS {
+        toy.run_on(host, "systemctl stop etcd-main")?;
     }
     toy.terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
-    toy.mended()?;
+    toy.apply_and_assert_healthy()?;
     let founders = toy.terraform.attributes("etcd_cluster.main")?["founders"].clone();
-    ensure!(founders == serde_json::json!(THREE), "the founding set is {founders}");
+    ensure!(
+        founders == serde_json::json!(THREE_HOSTS),
+        "the founding set is {founders}"
+    );
 
     // In this lab too, which saves a founding.
-    what_needs_a_restart_is_mended_under_a_quorum(&toy)
+    check_repair_restarts_keep_quorum(&toy)
 }
 
 /// After a removal with etcdctl, the member's data is set aside, and it joins again.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
-    let lab = Builder::standard(&prefix("drift-removed")).only(&THREE).up()?;
-    let toy = Toy::new(&lab)?;
-    ctl(&lab, "a1", "put before removed")?;
-    let id = toy.terraform.attributes(&member("b1"))?["member_id"].clone();
+fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("drift-removed"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let toy = DriftedCluster::new(&lab)?;
+    run_etcdctl(&lab, "a1", "put before removed")?;
+    let id = toy.terraform.attributes(&member_address("b1"))?["member_id"].clone();
     let id = id.as_str().context("no member ID")?;
     // The plan then meets the others while they elect a new leader.
-    to_lead(&lab, &THREE, "b1")?;
+    move_leader_to(&lab, &THREE_HOSTS, "b1")?;
     // etcd removes no member before the others have been connected for five seconds ("unhealthy cluster").
     eventually("etcd takes b1 out", || {
-        Ok(ctl(&lab, "a1", &format!("member remove {id}")).is_ok())
+        Ok(run_etcdctl(&lab, "a1", &format!("member remove {id}")).is_ok())
     })?;
     eventually("b1 ends by itself", || {
         Ok(!lab.exec("b1", "systemctl is-active --quiet etcd-main")?.success())
     })?;
-    let before = toy.only(&member("b1"), &["drift", "member_id", "service"])?;
+    let before = toy.assert_plan_changes_only(&member_address("b1"), &["drift", "member_id", "service"])?;
     ensure!(
         before["drift"]
             == serde_json::json!({"member list": "removed: the member is no longer in the cluster's member list"}),
         "{before:#?}"
     );
-    toy.mended()?;
+    toy.apply_and_assert_healthy()?;
     ensure!(
-        toy.terraform.attributes(&member("b1"))?["member_id"] != id,
+        toy.terraform.attributes(&member_address("b1"))?["member_id"] != id,
         "it is the old member"
     );
-    toy.on("b1", "ls -d /var/lib/etcd/main.removed-*/member/wal")?;
-    let list = ctl(&lab, "b1", "member list")?;
+    toy.run_on("b1", "ls -d /var/lib/etcd/main.removed-*/member/wal")?;
+    let list = run_etcdctl(&lab, "b1", "member list")?;
     ensure!(list.lines().count() == 3 && !list.contains("true"), "{list}");
     Ok(())
 }
 
 /// The configuration and the unit were edited and are in force: the repair restarts the members one after the other.
-fn what_needs_a_restart_is_mended_under_a_quorum(toy: &Toy<'_>) -> Result<()> {
-    let writer = Writer::start(toy.lab, &THREE)?;
+fn check_repair_restarts_keep_quorum(toy: &DriftedCluster<'_>) -> Result<()> {
+    let writer = Writer::start(toy.lab, &THREE_HOSTS)?;
     let edit = "sed -i 's/^heartbeat-interval: 100$/heartbeat-interval: 150/' /etc/etcd/main/etcd.yaml";
-    toy.on("a1", &format!("{edit}; systemctl restart etcd-main"))?;
-    eventually("a1 is back", || Ok(status(toy.lab, "a1").is_ok()))?;
-    toy.on("b1", "sed -i 's/^LimitNOFILE=.*/LimitNOFILE=1024/' /etc/systemd/system/etcd-main.service; systemctl daemon-reload; systemctl restart etcd-main")?;
-    eventually("b1 is back", || Ok(status(toy.lab, "b1").is_ok()))?;
+    toy.run_on("a1", &format!("{edit}; systemctl restart etcd-main"))?;
+    eventually("a1 is back", || Ok(member_status(toy.lab, "a1").is_ok()))?;
+    toy.run_on("b1", "sed -i 's/^LimitNOFILE=.*/LimitNOFILE=1024/' /etc/systemd/system/etcd-main.service; systemctl daemon-reload; systemctl restart etcd-main")?;
+    eventually("b1 is back", || Ok(member_status(toy.lab, "b1").is_ok()))?;
 
-    let mut changes = toy.changes()?;
-    let a1 = changes.remove(&member("a1")).unwrap_or_default();
-    let b1 = changes.remove(&member("b1")).unwrap_or_default();
+    let mut changes = toy.planned_changes()?;
+    let a1 = changes.remove(&member_address("a1")).unwrap_or_default();
+    let b1 = changes.remove(&member_address("b1")).unwrap_or_default();
     ensure!(changes.is_empty(), "{changes:#?}");
     ensure!(a1.keys().eq(["configuration"]), "{a1:#?}");
     ensure!(
@@ -276,15 +283,15 @@ fn what_needs_a_restart_is_mended_under_a_quorum(toy: &Toy<'_>) -> Result<()> {
         b1["drift"].0 == serde_json::json!({"/etc/systemd/system/etcd-main.service": "differs"}),
         "{b1:#?}"
     );
-    let c1 = toy.on("c1", "systemctl show -p MainPID etcd-main")?;
-    toy.mended()?;
-    let limit = toy.on("b1", "grep 'Max open files' /proc/$(pgrep -xo etcd)/limits")?;
+    let c1 = toy.run_on("c1", "systemctl show -p MainPID etcd-main")?;
+    toy.apply_and_assert_healthy()?;
+    let limit = toy.run_on("b1", "grep 'Max open files' /proc/$(pgrep -xo etcd)/limits")?;
     ensure!(!limit.contains(" 1024 "), "{limit}");
     ensure!(
-        c1 == toy.on("c1", "systemctl show -p MainPID etcd-main")?,
+        c1 == toy.run_on("c1", "systemctl show -p MainPID etcd-main")?,
         "c1 was restarted too"
     );
     let written = writer.stop()?;
     eprintln!("{written}");
-    written.nothing_lost()
+    written.assert_nothing_lost()
 }

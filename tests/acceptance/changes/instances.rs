@@ -4,20 +4,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use crate::harness::codes::Coded;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{ctl, on, one_cluster};
-use crate::harness::page::Section;
+use crate::harness::codes::CommandResult;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::doc_page::PageSection;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{assert_one_cluster, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
-use crate::harness::scene::{Scene, VERSION};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-/// Each create after the first one leaves a request, and waits until [`with_cloud`] has served it.
-const INSTANCES: &str = r#"
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+/// Each create after the first one leaves a request, and waits until [`with_fake_cloud`] has served it.
+const INSTANCES_HCL: &str = r#"
 resource "terraform_data" "instance" {
   for_each         = local.addresses
   input            = each.value
@@ -29,25 +29,26 @@ resource "terraform_data" "instance" {
 "#;
 
 /// The configuration with servers that take their private addresses from instances.
-pub(crate) fn from_instances(lab: &Lab, mut configuration: Configuration) -> Configuration {
+pub(crate) fn with_instance_addresses(lab: &Lab, mut configuration: Configuration) -> Configuration {
     for host in lab.hosts() {
-        configuration = configuration.server(host, "private_address", instance(host) + ".output");
+        configuration = configuration.with_server(host, "private_address", instance_address(host) + ".output");
     }
     configuration
 }
 
-fn with_ids(lab: &Lab, configuration: Configuration) -> Configuration {
-    let with_id =
-        |configuration: Configuration, host| configuration.server(host, "instance_id", instance(host) + ".id");
+fn with_instance_ids(lab: &Lab, configuration: Configuration) -> Configuration {
+    let with_id = |configuration: Configuration, host| {
+        configuration.with_server(host, "instance_id", instance_address(host) + ".id")
+    };
     lab.hosts().into_iter().fold(configuration, with_id)
 }
 
-fn instance(host: &str) -> String {
+fn instance_address(host: &str) -> String {
     format!("terraform_data.instance[\"{host}\"]")
 }
 
-pub(crate) fn replace(host: &str) -> String {
-    format!("-replace={}", instance(host))
+pub(crate) fn replace_option(host: &str) -> String {
+    format!("-replace={}", instance_address(host))
 }
 
 pub(crate) fn write_instances(lab: &Lab, terraform: &Terraform<'_>, image: &str, lifecycle: &str) -> Result<()> {
@@ -57,18 +58,18 @@ pub(crate) fn write_instances(lab: &Lab, terraform: &Terraform<'_>, image: &str,
         "locals {{\n  image = \"{image}\"\n  addresses = {{ {} }}\n}}",
         addresses.join(", ")
     );
-    let instances = INSTANCES.replace("  provisioner", &format!("  {lifecycle}\n  provisioner"));
-    terraform.write("instances.tf", &(locals + &instances))
+    let instances = INSTANCES_HCL.replace("  provisioner", &format!("  {lifecycle}\n  provisioner"));
+    terraform.write_file("instances.tf", &(locals + &instances))
 }
 
 /// Runs `act`, and has `install` make each machine that Terraform asks for meanwhile.
-pub(crate) fn with_cloud<T>(
+pub(crate) fn with_fake_cloud<T>(
     lab: &Lab,
     terraform: &Terraform<'_>,
     install: impl Fn(&str) -> Result<()> + Sync,
     act: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let (over, work) = (AtomicBool::new(false), terraform.work());
+    let (over, work) = (AtomicBool::new(false), terraform.work_dir());
     let serve = || {
         let mut outcome = Ok(());
         while !over.load(Ordering::Relaxed) {
@@ -91,148 +92,167 @@ pub(crate) fn with_cloud<T>(
     })
 }
 
-fn bootstrap_on_instances<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Scene<'a>> {
+fn bootstrap_on_instances<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<ClusterFixture<'a>> {
     let terraform = Terraform::new(lab, "1.15")?;
     write_instances(lab, &terraform, "one", "")?;
-    terraform.configure(&configuration.render())?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
-    ctl(lab, "a1", "put kept yes")?;
-    Ok(Scene {
-        cluster: one_cluster(lab, &THREE)?,
-        hosts: THREE.to_vec(),
+    run_etcdctl(lab, "a1", "put kept yes")?;
+    Ok(ClusterFixture {
+        cluster_id: assert_one_cluster(lab, &THREE_HOSTS)?,
+        member_hosts: THREE_HOSTS.to_vec(),
         lab,
         terraform,
     })
 }
 
-fn apply(scene: &Scene<'_>, key: HostKey, arguments: &[&str]) -> Result<Coded> {
+fn apply_with_fake_cloud(scene: &ClusterFixture<'_>, key: HostKey, arguments: &[&str]) -> Result<CommandResult> {
     let install = |host: &str| reinstall(scene.lab, host, key);
-    with_cloud(scene.lab, &scene.terraform, install, || {
-        scene.terraform.coded("apply", arguments)
+    with_fake_cloud(scene.lab, &scene.terraform, install, || {
+        scene.terraform.run_with_codes("apply", arguments)
     })
 }
 
-fn is_whole(scene: &Scene<'_>) -> Result<()> {
-    ensure!(one_cluster(scene.lab, &THREE)? == scene.cluster);
-    ensure!(ctl(scene.lab, "b1", "get kept --print-value-only")?.trim() == "yes");
-    scene.is_whole()
+fn assert_cluster_intact(scene: &ClusterFixture<'_>) -> Result<()> {
+    ensure!(assert_one_cluster(scene.lab, &THREE_HOSTS)? == scene.cluster_id);
+    ensure!(run_etcdctl(scene.lab, "b1", "get kept --print-value-only")?.trim() == "yes");
+    scene.assert_healthy()
 }
 
 #[test]
 fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
-    let lab = Builder::standard(&prefix("instance")).only(&THREE).up()?;
-    let protected = Configuration::new(&lab, &THREE, VERSION)?.cluster("deletion_protection", "true");
-    let scene = bootstrap_on_instances(&lab, &from_instances(&lab, protected))?;
-    let applied = apply(&scene, HostKey::Kept, &[&replace("b1")])?.ok()?;
+    let lab = LabSpec::standard(&lab_prefix("instance"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
+    let scene = bootstrap_on_instances(&lab, &with_instance_addresses(&lab, protected))?;
+    let applied = apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("b1")])?.expect_success()?;
     ensure!(
-        applied.warnings.iter().all(|code| code == "version-vulnerable"),
+        applied.warning_codes.iter().all(|code| code == "version-vulnerable"),
         "{applied}"
     );
-    is_whole(&scene)?;
+    assert_cluster_intact(&scene)?;
 
     // Unknown addresses are no evidence.
     write_instances(&lab, &scene.terraform, "two", "")?;
-    let plan = scene.terraform.coded("plan", &[])?;
-    plan.warned("machines-may-be-replaced", &["terraform apply -replace="])
+    let plan = scene.terraform.run_with_codes("plan", &[])?;
+    plan.expect_warning("machines-may-be-replaced", &["terraform apply -replace="])
         .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() -> Result<()> {
-    let lab = Builder::standard(&prefix("instance-boot")).only(&THREE).up()?;
-    let configuration = from_instances(&lab, Configuration::new(&lab, &THREE, VERSION)?);
+    let lab = LabSpec::standard(&lab_prefix("instance-boot"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let configuration = with_instance_addresses(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?);
     let scene = bootstrap_on_instances(&lab, &configuration)?;
     let terraform = &scene.terraform;
     let apply_saved = |host: &str, then: &str| {
-        terraform.coded("plan", &[&replace(host), "-out=saved"])?.ok()?;
+        terraform
+            .run_with_codes("plan", &[&replace_option(host), "-out=saved"])?
+            .expect_success()?;
         let install = |host: &str| {
             reinstall(&lab, host, HostKey::Kept)?;
-            on(&lab, host, &format!("systemctl stop ssh; {then}")).map(drop)
+            run_on(&lab, host, &format!("systemctl stop ssh; {then}")).map(drop)
         };
-        with_cloud(&lab, terraform, install, || terraform.coded("apply", &["saved"]))
+        with_fake_cloud(&lab, terraform, install, || {
+            terraform.run_with_codes("apply", &["saved"])
+        })
     };
     let boots = "systemd-run --quiet --timer-property=AccuracySec=1s --on-active=8 systemctl start ssh";
-    apply_saved("a1", boots)?.ok()?;
-    is_whole(&scene)?;
+    apply_saved("a1", boots)?.expect_success()?;
+    assert_cluster_intact(&scene)?;
 
-    let impatient = configuration.server("c1", "timeouts", "{ create = \"5s\" }");
+    let impatient = configuration.with_server("c1", "timeouts", "{ create = \"5s\" }");
     terraform.converge(&impatient.render())?;
-    terraform.judge.accept("machine-not-checked");
-    apply_saved("c1", "true")?.warned("machine-not-checked", &["terraform apply"])?;
+    terraform.checker.allow_degraded_on("machine-not-checked");
+    apply_saved("c1", "true")?.expect_warning("machine-not-checked", &["terraform apply"])?;
     lab.start_sshd("c1")?;
-    let next = terraform.coded("plan", &[&replace("b1")])?;
-    let next = next.warned("machines-are-new", &["terraform apply"])?;
-    ensure!(next.warnings.contains("machines-may-be-replaced"), "{next}");
+    let next = terraform.run_with_codes("plan", &[&replace_option("b1")])?;
+    let next = next.expect_warning("machines-are-new", &["terraform apply"])?;
+    ensure!(next.warning_codes.contains("machines-may-be-replaced"), "{next}");
     terraform.apply()?;
-    is_whole(&scene)
+    assert_cluster_intact(&scene)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn other_ways_to_replace_a_machine_end_well() -> Result<()> {
-    let lab = Builder::standard(&prefix("instance-ways")).only(&THREE).up()?;
-    let triggered = format!("replace_triggered_by = [{}]", instance("a1"));
-    let configuration = Configuration::new(&lab, &THREE, VERSION)?
-        .server("b1", "private_address", instance("b1") + ".output")
-        .server("a1", "depends_on", "[terraform_data.instance]");
+fn other_ways_to_replace_a_machine_converge() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("instance-ways"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let triggered = format!("replace_triggered_by = [{}]", instance_address("a1"));
+    let configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
+        .with_server("b1", "private_address", instance_address("b1") + ".output")
+        .with_server("a1", "depends_on", "[terraform_data.instance]");
     let scene = bootstrap_on_instances(&lab, &configuration)?;
     let text = |configuration: &Configuration| {
         let block = "resource \"etcd_server\" \"a1\" {\n";
         let with_lifecycle = format!("{block}  lifecycle {{ {triggered} }}\n");
         configuration.render().replace(block, &with_lifecycle)
     };
-    scene.terraform.write("main.tf", &text(&configuration))?;
-    apply(&scene, HostKey::Kept, &[&replace("a1")])?.ok()?;
-    is_whole(&scene)?;
+    scene.terraform.write_file("main.tf", &text(&configuration))?;
+    apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("a1")])?.expect_success()?;
+    assert_cluster_intact(&scene)?;
 
-    scene.terraform.judge.accept("machine-replaced");
+    scene.terraform.checker.allow_degraded_on("machine-replaced");
     // A change of its own hides from the provider that the plan had unknown addresses.
-    let changed = configuration.server("b1", "timeouts", "{ create = \"4m\" }");
-    scene.terraform.write("main.tf", &text(&changed))?;
-    apply(&scene, HostKey::Kept, &[&replace("b1")])?.warned("machine-replaced", &["terraform apply"])?;
+    let changed = configuration.with_server("b1", "timeouts", "{ create = \"4m\" }");
+    scene.terraform.write_file("main.tf", &text(&changed))?;
+    apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("b1")])?
+        .expect_warning("machine-replaced", &["terraform apply"])?;
     scene.terraform.apply()?;
-    is_whole(&scene)?;
+    assert_cluster_intact(&scene)?;
 
-    apply(&scene, HostKey::New, &[&replace("b1")])?.refused("host-key-changed", &["terraform apply -replace="])?;
-    lab.trust("b1")?;
-    scene.terraform.coded("apply", &["-replace=etcd_server.b1"])?.ok()?;
-    is_whole(&scene)
+    apply_with_fake_cloud(&scene, HostKey::New, &[&replace_option("b1")])?
+        .expect_refusal("host-key-changed", &["terraform apply -replace="])?;
+    lab.trust_host_key("b1")?;
+    scene
+        .terraform
+        .run_with_codes("apply", &["-replace=etcd_server.b1"])?
+        .expect_success()?;
+    assert_cluster_intact(&scene)
 }
 
 /// The guide's recipe, with new host keys.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_new_image_comes_to_one_server_at_a_time() -> Result<()> {
-    let lab = Builder::standard(&prefix("instance-image")).only(&THREE).up()?;
-    let without_ids = Configuration::new(&lab, &THREE, VERSION)?
-        .ssh("host_key_checking", quoted("accept_new"))
-        .ssh("known_hosts_file", quoted("/dev/null"))
-        .cluster("deletion_protection", "true");
+fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("instance-image"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let without_ids = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
+        .with_ssh("host_key_checking", hcl_string("accept_new"))
+        .with_ssh("known_hosts_file", hcl_string("/dev/null"))
+        .with_cluster("deletion_protection", "true");
     let mut scene = bootstrap_on_instances(&lab, &without_ids)?;
-    let before = crate::harness::outside::started(&lab, &THREE)?;
-    scene.terraform.converge(&with_ids(&lab, without_ids).render())?;
+    let before = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
+    scene
+        .terraform
+        .converge(&with_instance_ids(&lab, without_ids).render())?;
     ensure!(
-        crate::harness::outside::started(&lab, &THREE)? == before,
+        crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)? == before,
         "members were restarted"
     );
 
     write_instances(&lab, &scene.terraform, "two", "")?;
-    let refusal = scene.terraform.coded("plan", &[])?;
-    refusal.refused("machines-protected", &["terraform apply -replace="])?;
+    let refusal = scene.terraform.run_with_codes("plan", &[])?;
+    refusal.expect_refusal("machines-protected", &["terraform apply -replace="])?;
 
     let ignored = "lifecycle { ignore_changes = [triggers_replace] }";
     write_instances(&lab, &scene.terraform, "two", ignored)?;
-    scene.terraform.nothing_to_do()?;
-    let recipe =
-        Section::of_page("docs/guides/scaling-and-replacement.md", "A new image on all servers")?.next("shell")?;
+    scene.terraform.assert_empty_plan()?;
+    let recipe = PageSection::of_page("docs/guides/scaling-and-replacement.md", "A new image on all servers")?
+        .next_block("shell")?;
     let recipe = recipe.replace("aws_instance.etcd", "terraform_data.instance");
     scene.terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve");
     // The recipe edits the known_hosts of its home.
-    let home = scene.terraform.work().display().to_string();
+    let home = scene.terraform.work_dir().display().to_string();
     scene.terraform.set_environment("HOME", &home);
     let install = |host: &str| reinstall(&lab, host, HostKey::New);
-    let said = with_cloud(&lab, &scene.terraform, install, || scene.terraform.shell(&recipe))?;
+    let said = with_fake_cloud(&lab, &scene.terraform, install, || scene.terraform.run_shell(&recipe))?;
     ensure!(said.stdout.matches("Apply complete").count() == 3, "{said:?}");
-    is_whole(&scene)
+    assert_cluster_intact(&scene)
 }

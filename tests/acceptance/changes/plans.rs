@@ -5,18 +5,18 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 use serde_json::Value;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{leftovers, one_cluster};
-use crate::harness::terraform::{OPENTOFU, Terraform};
-use crate::prefix;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::observe::{assert_one_cluster, leftovers};
+use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 /// The other resources that take the cluster's object.
-const OTHERS: &str = r#"
+const OTHER_RESOURCES_HCL: &str = r#"
 resource "etcd_role" "reader" {
   cluster     = etcd_cluster.main
   name        = "reader"
@@ -30,8 +30,12 @@ resource "etcd_client_certificate" "reader" {
 "#;
 
 /// Changes each resource in the state file that remembers its cluster.
-fn rewrite(terraform: &Terraform<'_>, members: usize, change: impl Fn(&mut Value) -> Result<()>) -> Result<()> {
-    let file = terraform.work().join("terraform.tfstate");
+fn rewrite_state_instances(
+    terraform: &Terraform<'_>,
+    members: usize,
+    change: impl Fn(&mut Value) -> Result<()>,
+) -> Result<()> {
+    let file = terraform.work_dir().join("terraform.tfstate");
     let mut state: Value = serde_json::from_str(&fs::read_to_string(&file)?)?;
     let mut changed = 0;
     for resource in state["resources"].as_array_mut().context("no resources")? {
@@ -48,7 +52,7 @@ fn rewrite(terraform: &Terraform<'_>, members: usize, change: impl Fn(&mut Value
 }
 
 /// The state as the provider wrote it before it kept the cluster in private state.
-fn as_it_was(instance: &mut Value) -> Result<()> {
+fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
     let private = STANDARD.decode(instance["private"].as_str().unwrap_or_default())?;
     let private = String::from_utf8(private)?;
     let rest = private.strip_prefix("remembered=").context("nothing is remembered")?;
@@ -68,7 +72,7 @@ fn as_it_was(instance: &mut Value) -> Result<()> {
 }
 
 /// The lines of a plan that say something new about each member.
-fn news(plan: &str) -> Vec<Vec<&str>> {
+fn changed_lines_per_member(plan: &str) -> Vec<Vec<&str>> {
     let blocks = plan.split("\n  # ").filter(|block| block.starts_with("etcd_member."));
     let is_news = |line: &&str| {
         let line = line.trim();
@@ -85,14 +89,14 @@ fn news(plan: &str) -> Vec<Vec<&str>> {
         .collect()
 }
 
-fn at_most_three(plan: &str, members: usize) -> Result<()> {
-    let news = news(plan);
+fn assert_short_member_diffs(plan: &str, members: usize) -> Result<()> {
+    let news = changed_lines_per_member(plan);
     ensure!(news.len() == members, "{} members in\n{plan}", news.len());
     ensure!(news.iter().all(|lines| (1..=3).contains(&lines.len())), "{news:#?}");
     Ok(())
 }
 
-fn unchanged(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<()> {
+fn assert_empty_plan(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<()> {
     let mut all = vec!["plan", "-detailed-exitcode", "-input=false", "-no-color"];
     all.extend(arguments);
     let output = terraform.run(&all)?;
@@ -106,43 +110,43 @@ fn unchanged(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
+fn check_hidden_values_survive(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
     let terraform = Terraform::new(&lab, version)?;
     let first = Configuration::new(&lab, hosts, "3.6.16")?;
-    let text = |configuration: &Configuration| configuration.render() + OTHERS;
+    let text = |configuration: &Configuration| configuration.render() + OTHER_RESOURCES_HCL;
     let former = std::env::var("ACCEPTANCE_FORMER").ok();
     if let Some(former) = &former {
         terraform.use_provider(former)?;
     }
-    terraform.configure(&text(&first))?;
+    terraform.write_config_and_init(&text(&first))?;
     terraform.apply()?;
-    one_cluster(&lab, hosts)?;
+    assert_one_cluster(&lab, hosts)?;
     if former.is_some() {
-        terraform.use_provider(crate::harness::terraform::PROVIDER)?;
-        terraform.configure(&text(&first))?;
+        terraform.use_provider(crate::harness::terraform::PROVIDER_BINARY)?;
+        terraform.write_config_and_init(&text(&first))?;
     } else {
         let member = terraform.attributes("etcd_member.this[\"a1\"]")?;
         ensure!(member["cluster"].is_null(), "{member}");
         let revision = member["cluster_revision"].as_str().unwrap_or_default();
         let servers = if hosts.len() == 1 { "1 server" } else { "3 servers" };
         ensure!(revision.starts_with(&format!("main, {servers}, ")), "{member}");
-        unchanged(&terraform, &[])?;
-        rewrite(&terraform, hosts.len(), as_it_was)?;
+        assert_empty_plan(&terraform, &[])?;
+        rewrite_state_instances(&terraform, hosts.len(), to_legacy_instance_state)?;
     }
     // The previous version's state is carried over, whichever command runs first.
-    unchanged(&terraform, &[])?;
+    assert_empty_plan(&terraform, &[])?;
     if former.is_none() {
         // A state that never had the new attribute, which is sensitive, gets an update without a change here: Terraform notes that.
-        unchanged(&terraform, &["-refresh=false"])?;
+        assert_empty_plan(&terraform, &["-refresh=false"])?;
     }
     terraform.run(&["apply", "-auto-approve", "-refresh=false"])?.ok()?;
-    unchanged(&terraform, &["-refresh=false"])?;
-    unchanged(&terraform, &[])?;
+    assert_empty_plan(&terraform, &["-refresh=false"])?;
+    assert_empty_plan(&terraform, &[])?;
 
     // One option; the plan is applied by another process.
-    let other = first.clone().member("config", "{ \"snapshot-count\" = \"5000\" }");
-    terraform.write("main.tf", &text(&other))?;
+    let other = first.clone().with_member("config", "{ \"snapshot-count\" = \"5000\" }");
+    terraform.write_file("main.tf", &text(&other))?;
     let plan = terraform
         .run(&["plan", "-out=saved", "-input=false", "-no-color"])?
         .ok()?;
@@ -151,11 +155,11 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
         plan.lines().count(),
         hosts.len()
     );
-    at_most_three(&plan, hosts.len())?;
+    assert_short_member_diffs(&plan, hosts.len())?;
     terraform.run(&["apply", "-input=false", "saved"])?.ok()?;
-    one_cluster(&lab, hosts)?;
-    unchanged(&terraform, &[])?;
-    rewrite(&terraform, hosts.len(), |instance| {
+    assert_one_cluster(&lab, hosts)?;
+    assert_empty_plan(&terraform, &[])?;
+    rewrite_state_instances(&terraform, hosts.len(), |instance| {
         let attributes = &instance["attributes"];
         ensure!(
             attributes["cluster"].is_null() && attributes["cluster_carried_over"].is_null(),
@@ -167,32 +171,32 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
     // One option of the cluster, which all members have to follow.
     let slower = other
         .clone()
-        .cluster("heartbeat_interval", "150")
-        .cluster("election_timeout", "1500");
-    terraform.write("main.tf", &text(&slower))?;
+        .with_cluster("heartbeat_interval", "150")
+        .with_cluster("election_timeout", "1500");
+    terraform.write_file("main.tf", &text(&slower))?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(plan.contains("~ cluster_revision"), "{plan}");
     ensure!(!plan.contains("certificate_expiry"), "nothing is issued: {plan}");
 
     // The same version, written otherwise, is no change; the next minor version is one that can't be undone, and one warning says so.
-    let same = other.clone().member("version", quoted("v3.6.16"));
-    terraform.write("main.tf", &text(&same))?;
-    unchanged(&terraform, &[])?;
-    let next = other.clone().member("version", quoted("3.7.3"));
-    terraform.write("main.tf", &text(&next))?;
+    let same = other.clone().with_member("version", hcl_string("v3.6.16"));
+    terraform.write_file("main.tf", &text(&same))?;
+    assert_empty_plan(&terraform, &[])?;
+    let next = other.clone().with_member("version", hcl_string("3.7.3"));
+    terraform.write_file("main.tf", &text(&next))?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let warnings = plan.matches("converts its data from etcd 3.6 to 3.7").count();
     ensure!(
         warnings == 1 && !plan.contains("similar warning"),
         "{warnings} warnings: {plan}"
     );
-    let rotating = other.clone().cluster("tls", r#"{ ca_rotation = "1" }"#);
-    terraform.write("main.tf", &text(&rotating))?;
+    let rotating = other.clone().with_cluster("tls", r#"{ ca_rotation = "1" }"#);
+    terraform.write_file("main.tf", &text(&rotating))?;
     terraform.apply()?;
     terraform.apply()?;
 
     // Lost private state is rebuilt from the configuration, which a destroy doesn't have.
-    rewrite(&terraform, hosts.len(), |instance| {
+    rewrite_state_instances(&terraform, hosts.len(), |instance| {
         instance["private"] = "".into();
         Ok(())
     })?;
@@ -208,14 +212,14 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
         "{}",
         refused.stderr
     );
-    one_cluster(&lab, hosts)?;
+    assert_one_cluster(&lab, hosts)?;
     // Without the last `cluster`, the plan can't see that the last step of the rotation needs a restart.
     let applied = terraform.apply()?;
     ensure!(applied.contains("restarts if the cluster differs"), "{applied}");
-    one_cluster(&lab, hosts)?;
-    unchanged(&terraform, &[])?;
+    assert_one_cluster(&lab, hosts)?;
+    assert_empty_plan(&terraform, &[])?;
 
-    rewrite(&terraform, hosts.len(), as_it_was)?;
+    rewrite_state_instances(&terraform, hosts.len(), to_legacy_instance_state)?;
     terraform
         .run(&[
             "destroy",
@@ -233,12 +237,12 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn what_a_plan_leaves_out_is_kept() -> Result<()> {
-    goes_on("plan-kept", "1.15", &HOSTS[..1])
+fn values_that_plans_hide_survive() -> Result<()> {
+    check_hidden_values_survive("plan-kept", "1.15", &HOSTS[..1])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
 fn values_that_plans_hide_survive_with_opentofu() -> Result<()> {
-    goes_on("kepto", OPENTOFU, &HOSTS)
+    check_hidden_values_survive("kepto", OPENTOFU_VERSION, &HOSTS)
 }

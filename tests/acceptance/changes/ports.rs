@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::extent::Extent;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::extent::TestExtent;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// Waits until the member list has these ports for peers, and all dial all there.
-fn listed(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {
+fn wait_for_peer_ports(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {
     let wanted: BTreeMap<String, Vec<String>> = ports
         .iter()
         .map(|(host, port)| {
@@ -38,51 +38,51 @@ fn listed(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {
             })?;
         }
     }
-    one_cluster(lab, &HOSTS).map(drop)
+    assert_one_cluster(lab, &HOSTS).map(drop)
 }
 
-fn processes(lab: &Lab) -> Result<Vec<String>> {
+fn member_processes(lab: &Lab) -> Result<Vec<String>> {
     let process = |host| lab.exec(host, "systemctl show -p MainPID etcd-main")?.ok();
     HOSTS.iter().copied().map(process).collect()
 }
 
 #[test]
 fn ports_change_one_member_at_a_time() -> Result<()> {
-    ports_change("ports", Extent::Core)
+    check_port_changes("ports", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_taken_port_is_refused_and_a_wrong_peer_url_is_mended() -> Result<()> {
-    ports_change("ports-whole", Extent::Full)
+fn a_taken_port_is_refused_and_a_wrong_peer_url_is_repaired() -> Result<()> {
+    check_port_changes("ports-whole", TestExtent::Full)
 }
 
-fn ports_change(name: &str, extent: Extent) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
+fn check_port_changes(name: &str, extent: TestExtent) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let mut configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
     let mut ports = BTreeMap::from(HOSTS.map(|host| (host, 2380)));
-    listed(&lab, &ports)?;
+    wait_for_peer_ports(&lab, &ports)?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
     // A firewall lets nothing through to the new port: it is said before anything is changed.
-    let before = (processes(&lab)?, ctl(&lab, "a1", "member list")?);
-    configuration = configuration.server("b1", "peer_port", "2390");
-    terraform.write("main.tf", &configuration.render())?;
+    let before = (member_processes(&lab)?, run_etcdctl(&lab, "a1", "member list")?);
+    configuration = configuration.with_server("b1", "peer_port", "2390");
+    terraform.write_file("main.tf", &configuration.render())?;
     let closed = "nft -f - <<'END'\ntable inet closed {\n chain in {\n  type filter hook input priority 0\n  tcp dport 2390 drop\n }\n}\nEND";
     lab.exec("b1", closed)?.ok()?;
-    let refused = terraform.apply_fails()?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains("203.0.113.21:2390"), "{refused}");
     ensure!(refused.contains("This step changed nothing"), "{refused}");
     ensure!(
-        (processes(&lab)?, ctl(&lab, "a1", "member list")?) == before,
+        (member_processes(&lab)?, run_etcdctl(&lab, "a1", "member list")?) == before,
         "it was changed"
     );
     lab.exec("b1", "nft delete table inet closed")?.ok()?;
 
-    if extent == Extent::Full {
+    if extent == TestExtent::Full {
         // Another process has the new port.
         lab.exec(
             "b1",
@@ -92,10 +92,10 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
         eventually("the other process listens", || {
             Ok(!lab.exec("b1", "ss -Hltn sport = :2390")?.stdout.is_empty())
         })?;
-        let refused = terraform.apply_fails()?;
+        let refused = terraform.apply_expecting_failure()?;
         ensure!(refused.contains("port 2390 is in use"), "{refused}");
         ensure!(
-            (processes(&lab)?, ctl(&lab, "a1", "member list")?) == before,
+            (member_processes(&lab)?, run_etcdctl(&lab, "a1", "member list")?) == before,
             "it was changed"
         );
         lab.exec("b1", "systemctl stop squatter")?.ok()?;
@@ -103,22 +103,22 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
 
     // The port for peers of one.
     terraform.apply().context("the port for peers of b1")?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ports.insert("b1", 2390);
-    listed(&lab, &ports)?;
+    wait_for_peer_ports(&lab, &ports)?;
 
     // The ports for peers of the two others, and those for clients of all.
     for host in HOSTS {
-        configuration = configuration.server(host, "client_port", "2389");
+        configuration = configuration.with_server(host, "client_port", "2389");
     }
     configuration = configuration
-        .server("a1", "peer_port", "2391")
-        .server("a2", "peer_port", "2392");
-    terraform.write("main.tf", &configuration.render())?;
+        .with_server("a1", "peer_port", "2391")
+        .with_server("a2", "peer_port", "2392");
+    terraform.write_file("main.tf", &configuration.render())?;
     terraform.apply().context("the other ports")?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ports.extend([("a1", 2391), ("a2", 2392)]);
-    listed(&lab, &ports)?;
+    wait_for_peer_ports(&lab, &ports)?;
     for host in HOSTS {
         let listening = lab.exec(host, "ss -Hltn sport = :2379 or sport = :2380")?.stdout;
         ensure!(
@@ -127,7 +127,7 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
         );
     }
 
-    if extent == Extent::Full {
+    if extent == TestExtent::Full {
         // A peer URL that was changed by hand, or left by an earlier provider version, is detected and repaired.
         let id = member_list(&lab, "a1")?
             .into_iter()
@@ -135,42 +135,42 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
             .context("b1")?
             .id;
         let wrong = "https://b1.main.etcd.internal:2380";
-        ctl(&lab, "a1", &format!("member update {id:x} --peer-urls={wrong}"))?;
+        run_etcdctl(&lab, "a1", &format!("member update {id:x} --peer-urls={wrong}"))?;
         let plan = terraform.run(&["plan", "-no-color", "-input=false"])?.ok()?;
         ensure!(plan.contains("peer URL") && plan.contains(wrong), "{plan}");
         terraform.apply().context("a member list that was changed by hand")?;
-        terraform.nothing_to_do()?;
-        listed(&lab, &ports)?;
+        terraform.assert_empty_plan()?;
+        wait_for_peer_ports(&lab, &ports)?;
     }
 
-    writer.stop()?.nothing_lost()
+    writer.stop()?.assert_nothing_lost()
 }
 
 /// Stopped members know each other by the ports that they ran with, and can't learn new ones before a quorum runs.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn ports_change_while_all_members_are_stopped() -> Result<()> {
-    let lab = Builder::standard(&prefix("port-rest")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("port-rest")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let mut configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
-    let cluster = one_cluster(&lab, &HOSTS)?;
-    ctl(&lab, "a1", "put before rest")?;
+    let cluster = assert_one_cluster(&lab, &HOSTS)?;
+    run_etcdctl(&lab, "a1", "put before rest")?;
     for host in HOSTS {
         lab.exec(host, "systemctl stop etcd-main")?.ok()?;
     }
     let ports = BTreeMap::from([("a1", 2390), ("a2", 2391), ("b1", 2392)]);
     for (host, port) in &ports {
-        configuration = configuration.server(host, "peer_port", port.to_string());
+        configuration = configuration.with_server(host, "peer_port", port.to_string());
     }
-    terraform.write("main.tf", &configuration.render())?;
+    terraform.write_file("main.tf", &configuration.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    listed(&lab, &ports)?;
-    ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
+    terraform.assert_empty_plan()?;
+    wait_for_peer_ports(&lab, &ports)?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
     ensure!(
-        ctl(&lab, "a1", "get before --print-value-only")?.contains("rest"),
+        run_etcdctl(&lab, "a1", "get before --print-value-only")?.contains("rest"),
         "data was lost"
     );
     Ok(())
@@ -180,11 +180,11 @@ fn ports_change_while_all_members_are_stopped() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
-    let lab = Builder::standard(&prefix("port-late")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("port-late")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let founded = Configuration::new(&lab, &HOSTS, ETCD)?;
-    let moved = founded.clone().server("b1", "peer_port", "2390");
-    terraform.configure(&founded.render())?;
+    let founded = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    let moved = founded.clone().with_server("b1", "peer_port", "2390");
+    terraform.write_config_and_init(&founded.render())?;
     let create = |host: &str| {
         let target = format!("-target=etcd_member.this[\"{host}\"]");
         let apply = ["apply", "-auto-approve", "-input=false", "-no-color", target.as_str()];
@@ -192,17 +192,17 @@ fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
     };
     create("a1")?;
     // One of three has started.
-    terraform.write("main.tf", &moved.render())?;
-    let refused = terraform.apply_fails()?;
+    terraform.write_file("main.tf", &moved.render())?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains("1 of 3 initial members have started"), "{refused}");
     // As the error says.
-    terraform.write("main.tf", &founded.render())?;
+    terraform.write_file("main.tf", &founded.render())?;
     create("a2")?;
-    let cluster = one_cluster(&lab, &["a1", "a2"])?;
-    terraform.write("main.tf", &moved.render())?;
+    let cluster = assert_one_cluster(&lab, &["a1", "a2"])?;
+    terraform.write_file("main.tf", &moved.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    listed(&lab, &BTreeMap::from([("a1", 2380), ("a2", 2380), ("b1", 2390)]))?;
-    ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
+    terraform.assert_empty_plan()?;
+    wait_for_peer_ports(&lab, &BTreeMap::from([("a1", 2380), ("a2", 2380), ("b1", 2390)]))?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
     terraform.destroy().map(drop)
 }

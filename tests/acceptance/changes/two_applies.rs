@@ -4,46 +4,53 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::extent::Extent;
-use crate::harness::outside::{ctl, hosts_block, member_list, within};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::extent::TestExtent;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{member_list, names_in_hosts_file, run_etcdctl, wait_until};
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
-pub(crate) const LOCK: &str = "terraform-provider-etcd/main/lock";
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
+pub(crate) const LOCK_KEY: &str = "terraform-provider-etcd/main/lock";
 /// An election, and not a quorum that was broken.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 
-fn option(count: u32) -> String {
+fn snapshot_count_config(count: u32) -> String {
     format!("{{ \"snapshot-count\" = \"{count}\" }}")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
+fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix("two")).only(&hosts).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("two")).only_hosts(&hosts).start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     // A copy of the state in another folder.
-    let mut other = Scene::resume(&lab, &THREE, scene.cluster)?;
+    let mut other = ClusterFixture::for_existing_cluster(&lab, &THREE_HOSTS, scene.cluster_id)?;
     let state = "terraform.tfstate";
-    fs::copy(scene.terraform.work().join(state), other.terraform.work().join(state))?;
-    let three = Configuration::new(&lab, &THREE, VERSION)?;
-    let four = Configuration::new(&lab, &hosts, VERSION)?;
-    scene
-        .terraform
-        .write("main.tf", &three.clone().member("config", option(20_001)).render())?;
-    other.terraform.write("main.tf", &four.render())?;
+    fs::copy(
+        scene.terraform.work_dir().join(state),
+        other.terraform.work_dir().join(state),
+    )?;
+    let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
+    let four = Configuration::new(&lab, &hosts, ETCD_VERSION)?;
+    scene.terraform.write_file(
+        "main.tf",
+        &three
+            .clone()
+            .with_member("config", snapshot_count_config(20_001))
+            .render(),
+    )?;
+    other.terraform.write_file("main.tf", &four.render())?;
 
-    let writer = Writer::start(&lab, &THREE)?;
-    writer.through("a2");
-    let rolls = scene.terraform.start(&APPLY)?;
-    let adds = other.terraform.start(&APPLY)?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
+    writer.add_host("a2");
+    let rolls = scene.terraform.start_in_background(&APPLY_ARGUMENTS)?;
+    let adds = other.terraform.start_in_background(&APPLY_ARGUMENTS)?;
     let (rolled, added) = (rolls.wait()?, adds.wait()?);
     added.ok().context("the one that adds")?;
     // Its state does not know the member that was added. Where that one votes before it has its turn, it can't see it well, and
@@ -57,48 +64,55 @@ fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
         );
     }
     let listed = member_list(&lab, "a1")?;
-    ensure!(listed.len() == 4 && listed.iter().all(|one| !one.learner), "{listed:?}");
+    ensure!(
+        listed.len() == 4 && listed.iter().all(|one| !one.is_learner),
+        "{listed:?}"
+    );
 
     // The last apply wins, with the same result as if it had run alone.
-    fs::copy(other.terraform.work().join(state), scene.terraform.work().join(state))?;
-    let both = four.member("config", option(20_001)).render();
-    other.terraform.write("main.tf", &both)?;
+    fs::copy(
+        other.terraform.work_dir().join(state),
+        scene.terraform.work_dir().join(state),
+    )?;
+    let both = four.with_member("config", snapshot_count_config(20_001)).render();
+    other.terraform.write_file("main.tf", &both)?;
     other.terraform.apply()?;
-    other.hosts = hosts.to_vec();
-    other.is_whole()?;
-    ensure!(hosts_block(&lab, "b1")?.len() == 4, "b1 does not have its view");
+    other.member_hosts = hosts.to_vec();
+    other.assert_healthy()?;
+    ensure!(names_in_hosts_file(&lab, "b1")?.len() == 4, "b1 does not have its view");
     let written = writer.stop()?;
     eprintln!("one rolls, the other adds: {written}");
-    written.nothing_lost()?;
-    ensure!(written.longest_pause.length < LONGEST_PAUSE, "{written}");
+    written.assert_nothing_lost()?;
+    ensure!(written.longest_pause.length < MAX_WRITE_PAUSE, "{written}");
     Ok(())
 }
 
 #[test]
-fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
-    finds_the_lock_taken("two-lock", Extent::Core)
+fn an_apply_waits_for_a_taken_lock_and_then_names_its_holder() -> Result<()> {
+    check_taken_lock("two-lock", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn an_apply_goes_on_when_a_foreign_lock_expires() -> Result<()> {
-    finds_the_lock_taken("two-lock-whole", Extent::Full)
+fn an_apply_continues_when_a_foreign_lock_expires() -> Result<()> {
+    check_taken_lock("two-lock-whole", TestExtent::Full)
 }
 
-fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {
-    let hosts = extent.pick(&THREE[..1], &THREE[..]);
-    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    let scene = Scene::bootstrap(&lab, hosts)?;
+fn check_taken_lock(name: &str, extent: TestExtent) -> Result<()> {
+    let hosts = extent.pick(&THREE_HOSTS[..1], &THREE_HOSTS[..]);
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
+    let scene = ClusterFixture::bootstrap(&lab, hosts)?;
     // A run on another machine holds the lock.
-    ctl(&lab, "a1", &format!("put {LOCK} 'a colleague on another machine'"))?;
+    run_etcdctl(&lab, "a1", &format!("put {LOCK_KEY} 'a colleague on another machine'"))?;
     let rolling = |timeout: &str| -> Result<String> {
-        let configuration = Configuration::new(&lab, hosts, VERSION)?.member("config", option(20_001));
+        let configuration =
+            Configuration::new(&lab, hosts, ETCD_VERSION)?.with_member("config", snapshot_count_config(20_001));
         Ok(configuration
-            .member("timeouts", format!("{{ update = {} }}", quoted(timeout)))
+            .with_member("timeouts", format!("{{ update = {} }}", hcl_string(timeout)))
             .render())
     };
-    scene.terraform.write("main.tf", &rolling("15s")?)?;
-    let said = scene.terraform.apply_fails()?;
+    scene.terraform.write_file("main.tf", &rolling("15s")?)?;
+    let said = scene.terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("a colleague on another machine holds the cluster lock"),
         "{said}"
@@ -107,22 +121,24 @@ fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {
         let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
         ensure!(!text.contains("20001"), "{host} was changed: {text}");
     }
-    if extent == Extent::Core {
+    if extent == TestExtent::Core {
         return Ok(());
     }
 
     // The lock expires with its lease. An apply with enough time waits for that.
-    let lease = ctl(&lab, "a1", "lease grant 20")?;
+    let lease = run_etcdctl(&lab, "a1", "lease grant 20")?;
     let lease = lease.split_whitespace().nth(1).context("no lease")?;
-    ctl(
+    run_etcdctl(
         &lab,
         "a1",
-        &format!("put {LOCK} --lease={lease} 'a colleague on another machine'"),
+        &format!("put {LOCK_KEY} --lease={lease} 'a colleague on another machine'"),
     )?;
-    scene.terraform.write("main.tf", &rolling("300s")?)?;
+    scene.terraform.write_file("main.tf", &rolling("300s")?)?;
     scene.terraform.apply()?;
-    scene.is_whole()?;
-    within("the lock is given back", Duration::from_secs(15), || {
-        Ok(ctl(&lab, "a1", &format!("get --keys-only {LOCK}"))?.trim().is_empty())
+    scene.assert_healthy()?;
+    wait_until("the lock is given back", Duration::from_secs(15), || {
+        Ok(run_etcdctl(&lab, "a1", &format!("get --keys-only {LOCK_KEY}"))?
+            .trim()
+            .is_empty())
     })
 }

@@ -2,25 +2,25 @@
 //! mended by what the message says.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster, status};
-use crate::harness::printed::{flat_output_and_exit_code, has};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, member_status, run_etcdctl};
+use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = CHOSEN;
-const REPLACE: &str = "-replace=etcd_member.this[\"b1\"]";
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+const REPLACE_B1_OPTION: &str = "-replace=etcd_member.this[\"b1\"]";
 
-fn service(lab: &Lab, host: &str, verb: &str) -> Result<()> {
+fn systemctl_etcd(lab: &Lab, host: &str, verb: &str) -> Result<()> {
     lab.exec(host, &format!("systemctl {verb} etcd-main"))?.ok().map(drop)
 }
 
 /// The data of one server's member comes to another's, whose member does not run.
-fn copy(lab: &Lab, from: &str, to: &str) -> Result<()> {
+fn copy_member_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
     let packed = lab
         .exec(from, "tar -C /var/lib/etcd/main -cz member | base64 -w0")?
         .ok()?;
@@ -31,28 +31,28 @@ fn copy(lab: &Lab, from: &str, to: &str) -> Result<()> {
 
 /// Whether etcd on this server answers.
 fn member_responds(lab: &Lab, host: &str) -> Result<bool> {
-    Ok(status(lab, host).is_ok())
+    Ok(member_status(lab, host).is_ok())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
-    let lab = Builder::standard(&prefix("copied")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("copied")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
     // As on a clone of a2's machine, before it is started: it is not started.
-    service(&lab, "b1", "stop")?;
-    service(&lab, "a2", "stop")?;
-    copy(&lab, "a2", "b1")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "a2", "stop")?;
+    copy_member_data(&lab, "a2", "b1")?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    has(&text, &["is that of the member on a2, whose data was copied"])?;
+    assert_contains_all(&text, &["is that of the member on a2, whose data was copied"])?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(
+    assert_contains_all(
         &text,
         &["Member b1 was not changed", "is a copy of the data of a2", "-replace="],
     )?;
@@ -60,7 +60,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     ensure!(!runs, "two processes have one ID by our doing");
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "Warning: The member on server b1 has damaged or wrong data",
@@ -68,20 +68,20 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         ],
     )?;
     // The advice, word by word.
-    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 0, "the advice did not help: {text}");
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // It is started by hand, while a2 is down: the copy runs as a2.
-    service(&lab, "b1", "stop")?;
-    service(&lab, "a2", "stop")?;
-    copy(&lab, "a2", "b1")?;
-    service(&lab, "b1", "start")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "a2", "stop")?;
+    copy_member_data(&lab, "a2", "b1")?;
+    systemctl_etcd(&lab, "b1", "start")?;
     eventually("b1 answers as a2", || member_responds(&lab, "b1"))?;
-    ctl(&lab, "a1", "put written-through the-copy")?;
+    run_etcdctl(&lab, "a1", "put written-through the-copy")?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "is a copy of the data of a2",
@@ -90,13 +90,13 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         ],
     )?;
     // Taken for a2, it would be removed as b1, and one of two would be left.
-    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 1, "b1 was taken for a2: {text}");
     ensure!(member_list(&lab, "a1")?.len() == 3, "a member was removed: {text}");
-    has(&text, &["voting members would be healthy"])?;
+    assert_contains_all(&text, &["voting members would be healthy"])?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "Member a2 was not changed",
@@ -106,35 +106,37 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     )?;
 
     // That advice, word by word.
-    service(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("a2", "mv /var/lib/etcd/main/member /root/older")?.ok()?;
-    copy(&lab, "b1", "a2")?;
+    copy_member_data(&lab, "b1", "a2")?;
     lab.exec("b1", "rm -r /var/lib/etcd/main/member")?.ok()?;
-    service(&lab, "a2", "start")?;
+    systemctl_etcd(&lab, "a2", "start")?;
     eventually("a2 answers", || member_responds(&lab, "a2"))?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
-    terraform.nothing_to_do()?;
-    let kept = ctl(&lab, "b1", "get written-through --print-value-only")?;
+    terraform.assert_empty_plan()?;
+    let kept = run_etcdctl(&lab, "b1", "get written-through --print-value-only")?;
     ensure!(kept.trim() == "the-copy", "a write was lost: {kept}");
-    one_cluster(&lab, &HOSTS).map(drop)
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }
 
 /// Without a quorum, a copy that was just started answers nothing, or has no leader.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
+fn a_running_copy_is_reported_without_a_quorum() -> Result<()> {
     let hosts = ["a1", "b1"];
-    let lab = Builder::standard(&prefix("copy-alone")).only(&hosts).up()?;
+    let lab = LabSpec::standard(&lab_prefix("copy-alone"))
+        .only_hosts(&hosts)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &hosts, ETCD)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &hosts, ETCD_VERSION)?.render())?;
     terraform.apply()?;
 
-    service(&lab, "b1", "stop")?;
-    service(&lab, "a1", "stop")?;
-    copy(&lab, "a1", "b1")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "a1", "stop")?;
+    copy_member_data(&lab, "a1", "b1")?;
     for host in hosts {
-        service(&lab, host, "start --no-block")?;
+        systemctl_etcd(&lab, host, "start --no-block")?;
         eventually("etcd listens", || {
             Ok(!lab.exec(host, "ss -Hltn 'sport = 2379'")?.ok()?.is_empty())
         })?;
@@ -142,30 +144,30 @@ fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     let warning = "The member on server b1 has damaged or wrong data";
-    has(&text, &[warning, "is a copy of the data of a1", "Disaster recovery"])?;
+    assert_contains_all(&text, &[warning, "is a copy of the data of a1", "Disaster recovery"])?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(&text, &["Member b1 was not changed", "is a copy of the data of a1"])
+    assert_contains_all(&text, &["Member b1 was not changed", "is a copy of the data of a1"])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
-    let lab = Builder::standard(&prefix("set-back")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("set-back")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
-    service(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/image")?.ok()?;
-    service(&lab, "b1", "start")?;
+    systemctl_etcd(&lab, "b1", "start")?;
     eventually("b1 answers", || member_responds(&lab, "b1"))?;
     for value in 0..20 {
-        ctl(&lab, "a1", &format!("put key {value}"))?;
+        run_etcdctl(&lab, "a1", &format!("put key {value}"))?;
     }
     eventually("b1 has what it has told", || {
-        Ok(ctl(&lab, "b1", "get key --consistency=s --print-value-only")?.trim() == "19")
+        Ok(run_etcdctl(&lab, "b1", "get key --consistency=s --print-value-only")?.trim() == "19")
     })?;
     // Its leader has to know what it had: one that is elected later asks it again.
     let back = "systemctl stop etcd-main; cd /var/lib/etcd/main && rm -r member && cp -a /root/image member";
@@ -182,7 +184,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
         ensure!(code == 2, "after {times} restarts the plan shows nothing to do: {text}");
     }
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
-    has(
+    assert_contains_all(
         &text,
         &[
             "Warning: The member on server b1 is in a crash loop",
@@ -199,49 +201,49 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
         Ok(lab.exec("b1", holds)?.success())
     })?;
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
-    has(&text, &["Warning: The member on server b1 is in a crash loop"])?;
+    assert_contains_all(&text, &["Warning: The member on server b1 is in a crash loop"])?;
     lab.exec("b1", &format!("rm -r {folder} && systemctl daemon-reload"))?
         .ok()?;
 
-    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 0, "the advice did not help: {text}");
-    terraform.nothing_to_do().context("after the replacement")?;
-    one_cluster(&lab, &HOSTS).map(drop)
+    terraform.assert_empty_plan().context("after the replacement")?;
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
-    let lab = Builder::standard(&prefix("outlived")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("outlived")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
     // The machine comes back from a backup that is older than its member's replacement. etcd ends at once with that data.
-    service(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/backup")?.ok()?;
-    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 0, "{text}");
-    service(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
     let back = "cd /var/lib/etcd/main && rm -r member && cp -a /root/backup member";
     lab.exec("b1", back)?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     terraform.apply().context("with data from before the replacement")?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // The state was lost, and b1 has a2's data: there is nothing that Terraform could replace.
     let forgotten = terraform.run(&["state", "rm", "etcd_member.this[\"b1\"]"])?;
     ensure!(forgotten.code == 0, "{}", forgotten.stderr);
-    service(&lab, "b1", "stop")?;
-    service(&lab, "a2", "stop")?;
-    copy(&lab, "a2", "b1")?;
-    service(&lab, "a2", "start")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "a2", "stop")?;
+    copy_member_data(&lab, "a2", "b1")?;
+    systemctl_etcd(&lab, "a2", "start")?;
     eventually("a2 answers", || member_responds(&lab, "a2"))?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "two processes have one ID by our doing: {text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "is a copy of the data of a2",
@@ -250,10 +252,10 @@ fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
         ],
     )?;
     // The advice, word by word.
-    service(&lab, "b1", "stop")?;
+    systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("b1", "mv /var/lib/etcd/main/member /root/of-a2")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS).map(drop)
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }

@@ -1,48 +1,50 @@
 //! Members whose data differ: no change spreads the damage, and the advice of each refusal repairs it.
 
 use anyhow::{Context as _, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
-use crate::disasters::snapshots::{etcdutl_status, resource};
-use crate::harness::codes::Coded;
-use crate::harness::configuration::{Configuration, STATUS, quoted};
-use crate::harness::outside::{ctl, eventually, on, started, to_lead};
-use crate::harness::scene::{Scene, VERSION};
-use crate::prefix;
+use crate::disasters::snapshots::{etcdutl_status, snapshot_hcl};
+use crate::harness::codes::CommandResult;
+use crate::harness::configuration::{Configuration, STATUS_HCL, hcl_string};
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{eventually, member_start_times, move_leader_to, run_etcdctl, run_on};
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const DATABASE: &str = "/var/lib/etcd/main/member/snap/db";
-const MARKER: &str = "the-right-value";
-const OPTION: &str = r#"{ "snapshot-count" = "7777" }"#;
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const DATABASE_FILE: &str = "/var/lib/etcd/main/member/snap/db";
+const CORRECT_VALUE: &str = "the-right-value";
+const SNAPSHOT_COUNT_CONFIG: &str = r#"{ "snapshot-count" = "7777" }"#;
 
 /// Overwrites a part of one value in the database of a running member.
-pub(crate) fn damage(lab: &Lab, host: &str) -> Result<()> {
-    ctl(lab, host, &format!("put marked {MARKER}"))?;
+pub(crate) fn corrupt_database_value(lab: &Lab, host: &str) -> Result<()> {
+    run_etcdctl(lab, host, &format!("put marked {CORRECT_VALUE}"))?;
     eventually("the value is in the database", || {
-        Ok(lab.exec(host, &format!("grep -qa {MARKER} {DATABASE}"))?.success())
+        Ok(lab
+            .exec(host, &format!("grep -qa {CORRECT_VALUE} {DATABASE_FILE}"))?
+            .success())
     })?;
     let script = format!(
-        "for at in $(grep -abo {MARKER} {DATABASE} | cut -d: -f1); do printf WRONG | dd of={DATABASE} bs=1 seek=$at conv=notrunc status=none; done"
+        "for at in $(grep -abo {CORRECT_VALUE} {DATABASE_FILE} | cut -d: -f1); do printf WRONG | dd of={DATABASE_FILE} bs=1 seek=$at conv=notrunc status=none; done"
     );
     eventually("the member serves the damage", || {
-        on(lab, host, &script)?;
+        run_on(lab, host, &script)?;
         // Before 3.6, the damage shows only after another write.
-        ctl(lab, host, "put another write")?;
-        Ok(ctl(lab, host, "get marked --print-value-only")?.contains("WRONG"))
+        run_etcdctl(lab, host, "put another write")?;
+        Ok(run_etcdctl(lab, host, "get marked --print-value-only")?.contains("WRONG"))
     })
 }
 
-pub(crate) fn is_right(lab: &Lab, hosts: &[&str]) -> Result<()> {
+pub(crate) fn assert_value_is_correct(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
-        let value = ctl(lab, host, "get marked --print-value-only")?;
-        ensure!(value.trim() == MARKER, "{host} has {value}");
+        let value = run_etcdctl(lab, host, "get marked --print-value-only")?;
+        ensure!(value.trim() == CORRECT_VALUE, "{host} has {value}");
     }
     Ok(())
 }
 
 /// The first command of a message that has this text, for the resources of the tests.
-pub(crate) fn advice(said: &Coded, with: &str) -> Result<String> {
+pub(crate) fn advised_command(said: &CommandResult, with: &str) -> Result<String> {
     let all = [&said.output.stdout, &said.output.stderr];
     let mut lines = all.into_iter().flat_map(|text| text.lines());
     let line = lines.find(|line| line.starts_with("  ") && line.contains(with));
@@ -53,207 +55,239 @@ pub(crate) fn advice(said: &Coded, with: &str) -> Result<String> {
 }
 
 /// Saves the data of the suspect, and runs the advised apply that has this text.
-fn follow(scene: &Scene<'_>, said: &Coded, suspect: &str, with: &str) -> Result<()> {
-    on(scene.lab, suspect, &advice(said, "snapshot save")?)?;
-    on(scene.lab, suspect, "test -s /root/suspect.db")?;
-    let apply = advice(said, with)? + " -auto-approve -no-color";
-    scene.terraform.shell(&apply)?.ok().map(drop)
+fn follow_advice(scene: &ClusterFixture<'_>, said: &CommandResult, suspect: &str, with: &str) -> Result<()> {
+    run_on(scene.lab, suspect, &advised_command(said, "snapshot save")?)?;
+    run_on(scene.lab, suspect, "test -s /root/suspect.db")?;
+    let apply = advised_command(said, with)? + " -auto-approve -no-color";
+    scene.terraform.run_shell(&apply)?.ok().map(drop)
 }
 
 #[test]
 fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("differs"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let terraform = &scene.terraform;
-    to_lead(&lab, &THREE, "a1")?;
-    damage(&lab, "a1")?;
-    let before = started(&lab, &THREE)?;
+    move_leader_to(&lab, &THREE_HOSTS, "a1")?;
+    corrupt_database_value(&lab, "a1")?;
+    let before = member_start_times(&lab, &THREE_HOSTS)?;
 
-    let replaced = terraform.coded("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
-    replaced.refused("leaving-data-differs", &[r#"-replace='etcd_member.<name>["a1"]'"#])?;
-    let rolled = Configuration::new(&lab, &THREE, VERSION)?.member("config", OPTION);
-    terraform.write("main.tf", &rolled.render())?;
-    let said = terraform.coded("apply", &[])?.refused("member-data-differs", &[])?;
-    ensure!(started(&lab, &THREE)? == before, "a member was restarted");
+    let replaced = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
+    replaced.expect_refusal("leaving-data-differs", &[r#"-replace='etcd_member.<name>["a1"]'"#])?;
+    let rolled = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", SNAPSHOT_COUNT_CONFIG);
+    terraform.write_file("main.tf", &rolled.render())?;
+    let said = terraform
+        .run_with_codes("apply", &[])?
+        .expect_refusal("member-data-differs", &[])?;
+    ensure!(
+        member_start_times(&lab, &THREE_HOSTS)? == before,
+        "a member was restarted"
+    );
 
-    follow(&scene, &said, "a1", "terraform apply")?;
-    is_right(&lab, &THREE)?;
-    scene.is_whole()
+    follow_advice(&scene, &said, "a1", "terraform apply")?;
+    assert_value_is_correct(&lab, &THREE_HOSTS)?;
+    scene.assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_good_member_that_etcd_has_ended_is_not_blamed() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-ended")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+fn a_good_member_that_etcd_has_stopped_is_not_blamed() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("differs-ended"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let terraform = &scene.terraform;
-    to_lead(&lab, &THREE, "a1")?;
-    damage(&lab, "a1")?;
+    move_leader_to(&lab, &THREE_HOSTS, "a1")?;
+    corrupt_database_value(&lab, "a1")?;
     lab.exec("b1", "systemctl restart --no-block etcd-main")?;
     eventually("etcd has ended b1", || {
-        Ok(on(&lab, "b1", "journalctl -u etcd-main")?.contains("found data inconsistency with peers"))
+        Ok(run_on(&lab, "b1", "journalctl -u etcd-main")?.contains("found data inconsistency with peers"))
     })?;
-    let said = terraform.coded("apply", &[])?;
-    ensure!(said.text().contains("may have the good data"), "{said}");
+    let said = terraform.run_with_codes("apply", &[])?;
+    ensure!(said.flat_text().contains("may have the good data"), "{said}");
 
     // One member against one is no majority.
-    let said = terraform.coded("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
-    let said = said.refused("member-data-differs", &["ETCD_TRUSTED_MEMBER=main/c1"])?;
-    follow(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/c1")?;
-    is_right(&lab, &THREE)?;
-    scene.is_whole()
+    let said = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
+    let said = said.expect_refusal("member-data-differs", &["ETCD_TRUSTED_MEMBER=main/c1"])?;
+    follow_advice(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/c1")?;
+    assert_value_is_correct(&lab, &THREE_HOSTS)?;
+    scene.assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-destroy")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
-    damage(&lab, "b1")?;
+    let lab = LabSpec::standard(&lab_prefix("differs-destroy"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    corrupt_database_value(&lab, "b1")?;
     scene.terraform.destroy().map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_advice_leads_out_if_a_third_member_has_lost_its_data() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-wiped")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
-    to_lead(&lab, &THREE, "a1")?;
-    damage(&lab, "a1")?;
-    on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+fn the_advice_works_if_a_third_member_has_lost_its_data() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("differs-wiped"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    move_leader_to(&lab, &THREE_HOSTS, "a1")?;
+    corrupt_database_value(&lab, "a1")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     let said = scene
         .terraform
-        .coded("apply", &[])?
-        .refused("member-data-differs", &[])?;
-    follow(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
-    is_right(&lab, &THREE)?;
-    scene.is_whole()
+        .run_with_codes("apply", &[])?
+        .expect_refusal("member-data-differs", &[])?;
+    follow_advice(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
+    assert_value_is_correct(&lab, &THREE_HOSTS)?;
+    scene.assert_healthy()
 }
 
 /// Has a member believe that it has applied ten writes which it has not.
 fn skip_writes(lab: &Lab, host: &str, through: &str) -> Result<()> {
-    on(lab, host, "systemctl stop etcd-main")?;
+    run_on(lab, host, "systemctl stop etcd-main")?;
     for number in 0..10 {
         eventually("a write", || {
-            Ok(ctl(lab, through, &format!("put skipped/{number} yes")).is_ok())
+            Ok(run_etcdctl(lab, through, &format!("put skipped/{number} yes")).is_ok())
         })?;
     }
-    let status: Value = serde_json::from_str(&ctl(lab, through, "endpoint status -w json")?)?;
+    let status: Value = serde_json::from_str(&run_etcdctl(lab, through, "endpoint status -w json")?)?;
     let applied = status[0]["Status"]["raftAppliedIndex"].as_u64().context("no index")?;
     let bytes = applied.to_be_bytes().map(|byte| format!("\\{byte:03o}")).concat();
     let script = format!(
-        "for at in $(grep -abo consistent_index {DATABASE} | cut -d: -f1); do
-           printf '{bytes}' | dd of={DATABASE} bs=1 seek=$((at + 16)) conv=notrunc status=none; done; systemctl start etcd-main"
+        "for at in $(grep -abo consistent_index {DATABASE_FILE} | cut -d: -f1); do
+           printf '{bytes}' | dd of={DATABASE_FILE} bs=1 seek=$((at + 16)) conv=notrunc status=none; done; systemctl start etcd-main"
     );
-    on(lab, host, &script)?;
-    eventually("it answers", || Ok(ctl(lab, host, "get skipped/0")?.is_empty()))
+    run_on(lab, host, &script)?;
+    eventually("it answers", || Ok(run_etcdctl(lab, host, "get skipped/0")?.is_empty()))
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-skipped")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("differs-skipped"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let terraform = &scene.terraform;
-    to_lead(&lab, &THREE, "c1")?;
+    move_leader_to(&lab, &THREE_HOSTS, "c1")?;
     skip_writes(&lab, "a1", "c1")?;
-    let file = terraform.work().join("main.db");
-    let snapshot = resource(&format!("path = {}", quoted(&file.display().to_string())));
-    terraform.write("more.tf", &(snapshot + STATUS))?;
+    let file = terraform.work_dir().join("main.db");
+    let snapshot = snapshot_hcl(&format!("path = {}", hcl_string(&file.display().to_string())));
+    terraform.write_file("more.tf", &(snapshot + STATUS_HCL))?;
     let said = terraform
-        .coded("plan", &[])?
-        .warned("members-differ", &["a1 (only at revision"])?;
+        .run_with_codes("plan", &[])?
+        .expect_warning("members-differ", &["a1 (only at revision"])?;
     let read = ["-target=etcd_snapshot.main", "-target=data.etcd_cluster_status.main"];
-    terraform.coded("apply", &read)?.ok()?;
+    terraform.run_with_codes("apply", &read)?.expect_success()?;
     let status = terraform.attributes("data.etcd_cluster_status.main")?;
     ensure!(
         status["problem_codes"].to_string().contains("data-differs"),
         "{status:#}"
     );
-    let (taken, right) = (etcdutl_status(&file)?, ctl(&lab, "c1", "get skipped/9 -w json")?);
+    let (taken, right) = (
+        etcdutl_status(&file)?,
+        run_etcdctl(&lab, "c1", "get skipped/9 -w json")?,
+    );
     let right: Value = serde_json::from_str(&right)?;
     ensure!(
         taken["revision"].as_u64() >= right["kvs"][0]["mod_revision"].as_u64(),
         "{taken}"
     );
 
-    terraform.write("more.tf", "")?;
-    follow(&scene, &said, "a1", "terraform apply")?;
-    ensure!(ctl(&lab, "a1", "get skipped/9 --print-value-only")?.trim() == "yes");
-    scene.is_whole()
+    terraform.write_file("more.tf", "")?;
+    follow_advice(&scene, &said, "a1", "terraform apply")?;
+    ensure!(run_etcdctl(&lab, "a1", "get skipped/9 --print-value-only")?.trim() == "yes");
+    scene.assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-snapshot")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("differs-snapshot"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let terraform = &scene.terraform;
-    to_lead(&lab, &THREE, "c1")?;
-    damage(&lab, "a1")?;
-    let file = terraform.work().join("main.db");
-    let path = format!("path = {}", quoted(&file.display().to_string()));
-    terraform.write("more.tf", &resource(&path))?;
-    terraform.coded("apply", &["-target=etcd_snapshot.main"])?.ok()?;
+    move_leader_to(&lab, &THREE_HOSTS, "c1")?;
+    corrupt_database_value(&lab, "a1")?;
+    let file = terraform.work_dir().join("main.db");
+    let path = format!("path = {}", hcl_string(&file.display().to_string()));
+    terraform.write_file("more.tf", &snapshot_hcl(&path))?;
+    terraform
+        .run_with_codes("apply", &["-target=etcd_snapshot.main"])?
+        .expect_success()?;
     let saved = String::from_utf8_lossy(&std::fs::read(file)?).into_owned();
-    ensure!(saved.contains(MARKER), "the snapshot lacks the right value");
+    ensure!(saved.contains(CORRECT_VALUE), "the snapshot lacks the right value");
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-quiet")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("differs-quiet"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let terraform = &scene.terraform;
-    to_lead(&lab, &THREE, "c1")?;
-    let written: Value = serde_json::from_str(&ctl(&lab, "a1", &format!("put marked {MARKER} -w json"))?)?;
-    ctl(
+    move_leader_to(&lab, &THREE_HOSTS, "c1")?;
+    let written: Value = serde_json::from_str(&run_etcdctl(
+        &lab,
+        "a1",
+        &format!("put marked {CORRECT_VALUE} -w json"),
+    )?)?;
+    run_etcdctl(
         &lab,
         "a1",
         &format!("compact --physical {}", written["header"]["revision"]),
     )?;
     let script = format!(
-        "systemctl stop etcd-main; for at in $(grep -abo {MARKER} {DATABASE} | cut -d: -f1); do
-           printf WRONG | dd of={DATABASE} bs=1 seek=$at conv=notrunc status=none; done; systemctl start etcd-main"
+        "systemctl stop etcd-main; for at in $(grep -abo {CORRECT_VALUE} {DATABASE_FILE} | cut -d: -f1); do
+           printf WRONG | dd of={DATABASE_FILE} bs=1 seek=$at conv=notrunc status=none; done; systemctl start etcd-main"
     );
-    on(&lab, "a1", &script)?;
+    run_on(&lab, "a1", &script)?;
     eventually("the member serves the damage", || {
-        Ok(ctl(&lab, "a1", "get marked").is_ok_and(|value| value.contains("WRONG")))
+        Ok(run_etcdctl(&lab, "a1", "get marked").is_ok_and(|value| value.contains("WRONG")))
     })?;
-    let file = terraform.work().join("main.db");
-    let path = format!("path = {}", quoted(&file.display().to_string()));
-    terraform.write("more.tf", &resource(&path))?;
-    terraform.coded("apply", &["-target=etcd_snapshot.main"])?.ok()?;
+    let file = terraform.work_dir().join("main.db");
+    let path = format!("path = {}", hcl_string(&file.display().to_string()));
+    terraform.write_file("more.tf", &snapshot_hcl(&path))?;
+    terraform
+        .run_with_codes("apply", &["-target=etcd_snapshot.main"])?
+        .expect_success()?;
     let saved = String::from_utf8_lossy(&std::fs::read(file)?).into_owned();
-    ensure!(saved.contains(MARKER), "the snapshot lacks the right value");
+    ensure!(saved.contains(CORRECT_VALUE), "the snapshot lacks the right value");
 
-    terraform.write("more.tf", "")?;
-    let replaced = terraform.coded("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
-    follow(
+    terraform.write_file("more.tf", "")?;
+    let replaced = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
+    follow_advice(
         &scene,
-        &replaced.refused("leaving-data-differs", &[])?,
+        &replaced.expect_refusal("leaving-data-differs", &[])?,
         "a1",
         "terraform apply",
     )?;
-    is_right(&lab, &THREE)?;
-    scene.is_whole()
+    assert_value_is_correct(&lab, &THREE_HOSTS)?;
+    scene.assert_healthy()
 }
 
 #[test]
 #[ignore = "by name: tests/slow comparison"]
 fn how_long_the_comparison_of_a_gibibyte_takes() -> Result<()> {
-    let lab = Builder::standard(&prefix("differs-large")).only(&THREE).up()?;
-    let mut scene = Scene::bootstrap(&lab, &THREE)?;
-    on(&lab, "a1", "head -c 1048000 /dev/urandom >/tmp/value")?;
-    ctl(
+    let lab = LabSpec::standard(&lab_prefix("differs-large"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    run_on(&lab, "a1", "head -c 1048000 /dev/urandom >/tmp/value")?;
+    run_etcdctl(
         &lab,
         "a1",
         "version; for at in $(seq 1024); do etcdctl put large/$at </tmp/value; done",
     )?;
     let log = scene.terraform.log_everything();
-    let rolled = Configuration::new(&lab, &THREE, VERSION)?.member("config", OPTION);
-    scene.terraform.write("main.tf", &rolled.render())?;
+    let rolled = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", SNAPSHOT_COUNT_CONFIG);
+    scene.terraform.write_file("main.tf", &rolled.render())?;
     scene.terraform.apply()?;
     let log = std::fs::read_to_string(log)?;
     let lines: Vec<&str> = log

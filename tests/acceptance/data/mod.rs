@@ -3,6 +3,6 @@
 mod copies;
 pub(crate) mod differing_data;
 mod keys;
+pub(crate) mod low_resources;
 pub(crate) mod mounts;
 pub(crate) mod nospace;
-pub(crate) mod scarcity;

@@ -1,30 +1,32 @@
 //! Mounts in a member's data directory, and a data directory that is a disk of its own.
 
-mod inside;
-pub(crate) mod own_data;
+pub(crate) mod data_volumes;
+mod nested_disks;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{eventually, run_etcdctl};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const VERSION: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
-    let lab = Builder::standard(&prefix("mounts")).only(&["a1", "a2"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("mounts"))
+        .only_hosts(&["a1", "a2"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     // A disk of its own, as mkfs makes it.
     let disk = "mkdir -p /var/lib/etcd/main; mount -t tmpfs -o mode=755 tmpfs /var/lib/etcd/main; mkdir /var/lib/etcd/main/lost+found";
     lab.exec("a2", disk)?.ok()?;
-    let both = Configuration::new(&lab, &["a1", "a2"], VERSION)?;
-    let deleting = both.clone().member("on_destroy", quoted("delete_data"));
-    terraform.configure(&deleting.render())?;
+    let both = Configuration::new(&lab, &["a1", "a2"], ETCD_VERSION)?;
+    let deleting = both.clone().with_member("on_destroy", hcl_string("delete_data"));
+    terraform.write_config_and_init(&deleting.render())?;
     terraform.apply()?;
     lab.exec(
         "a2",
@@ -33,8 +35,8 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     .ok()?;
 
     // Seen before it leaves.
-    terraform.write("main.tf", &deleting.clone().members_on(&["a1"]).render())?;
-    let said = terraform.apply_fails()?;
+    terraform.write_file("main.tf", &deleting.clone().members_on(&["a1"]).render())?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         lab.read_file("a2", "/srv/volume/file")? == "precious",
         "the volume's file is gone"
@@ -47,7 +49,10 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     ] {
         ensure!(flat.contains(word), "{word}: {said}");
     }
-    ensure!(ctl(&lab, "a1", "member list")?.lines().count() == 2, "it has left");
+    ensure!(
+        run_etcdctl(&lab, "a1", "member list")?.lines().count() == 2,
+        "it has left"
+    );
     ensure!(
         lab.exec("a2", "systemctl is-active etcd-main")?.success(),
         "it was stopped"
@@ -65,18 +70,18 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     );
 
     // Kept aside on a disk of its own it stays on that disk, and another member can use that.
-    terraform.write("main.tf", &both.render())?;
+    terraform.write_file("main.tf", &both.render())?;
     terraform.apply()?;
-    terraform.write("main.tf", &both.clone().members_on(&["a1"]).render())?;
+    terraform.write_file("main.tf", &both.clone().members_on(&["a1"]).render())?;
     terraform.apply()?;
     let kept = lab.exec("a2", "ls -d /var/lib/etcd/main/member.removed-*/wal && ! id etcd-main")?;
     ensure!(kept.success(), "{}{}", kept.stdout, kept.stderr);
-    terraform.write("main.tf", &both.render())?;
+    terraform.write_file("main.tf", &both.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // The same if the member was removed by hand.
-    let members = ctl(&lab, "a1", "member list")?;
+    let members = run_etcdctl(&lab, "a1", "member list")?;
     let line = members
         .lines()
         .find(|line| line.contains(", a2,"))
@@ -84,10 +89,10 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     let id = line.split(',').next().unwrap_or_default();
     // etcd removes no member of two before they have been connected for some seconds.
     eventually("it is removed", || {
-        Ok(ctl(&lab, "a1", &format!("member remove {id}")).is_ok())
+        Ok(run_etcdctl(&lab, "a1", &format!("member remove {id}")).is_ok())
     })?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // An empty cluster in its place says where the data is.
     terraform.destroy()?;

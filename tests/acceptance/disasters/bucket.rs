@@ -3,66 +3,74 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use sha2::{Digest as _, Sha256};
 
-use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::configuration::{Configuration, STATUS_HCL};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, leftovers, on};
-use crate::harness::store::{KEY, Store, TOKEN, with_key};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{eventually, leftovers, run_etcdctl, run_on};
+use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, SESSION_TOKEN, credentials_hcl};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const FOLDER: &str = "/var/lib/etcd-snapshots/main";
-const COPIER: &str = "etcd-snapshot-copy@main";
+const SNAPSHOT_DIR: &str = "/var/lib/etcd-snapshots/main";
+const COPY_UNIT: &str = "etcd-snapshot-copy@main";
 
 /// Has a1 take a snapshot, and returns its name.
-fn take(lab: &Lab) -> Result<String> {
-    ctl(lab, "a1", "put key 1")?;
+fn take_snapshot(lab: &Lab) -> Result<String> {
+    run_etcdctl(lab, "a1", "put key 1")?;
     let next_second = "was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done";
-    let name = on(
+    let name = run_on(
         lab,
         "a1",
-        &format!("{next_second}; systemctl start etcd-snapshot@main && ls {FOLDER} | tail -n 1"),
+        &format!("{next_second}; systemctl start etcd-snapshot@main && ls {SNAPSHOT_DIR} | tail -n 1"),
     )?;
     Ok(name.trim().to_owned())
 }
 
 /// The same, and waits for its copy.
-pub(crate) fn take_and_copy(lab: &Lab) -> Result<String> {
-    let name = take(lab)?;
+pub(crate) fn take_and_copy_snapshot(lab: &Lab) -> Result<String> {
+    let name = take_snapshot(lab)?;
     eventually("the copy ends", || {
-        Ok(!on(lab, "a1", "systemctl list-jobs")?.contains(COPIER))
+        Ok(!run_on(lab, "a1", "systemctl list-jobs")?.contains(COPY_UNIT))
     })?;
-    on(lab, "a1", &format!("! systemctl is-failed {COPIER}")).with_context(|| journal(lab))?;
+    run_on(lab, "a1", &format!("! systemctl is-failed {COPY_UNIT}")).with_context(|| copy_unit_journal(lab))?;
     Ok(name)
 }
 
-fn journal(lab: &Lab) -> String {
-    on(lab, "a1", &format!("journalctl -u {COPIER} -o cat")).unwrap_or_default()
+fn copy_unit_journal(lab: &Lab) -> String {
+    run_on(lab, "a1", &format!("journalctl -u {COPY_UNIT} -o cat")).unwrap_or_default()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn snapshots_go_to_a_bucket() -> Result<()> {
-    let lab = Builder::standard(&prefix("bucket")).only(&["a1"]).up()?;
-    let store = Store::start(&lab)?;
+fn snapshots_are_copied_to_a_bucket() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("bucket")).only_hosts(&["a1"]).start()?;
+    let store = S3Server::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
-    let with = |more: &str| base.clone().member("snapshots", store.snapshots(more)).render();
-    let apply = |more: &str| terraform.write("main.tf", &with(more)).and_then(|()| terraform.apply());
-    let (key, names) = (with_key(KEY), || store.names("etcd/a1"));
+    let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
+    let with = |more: &str| {
+        base.clone()
+            .with_member("snapshots", store.snapshots_hcl(more))
+            .render()
+    };
+    let apply = |more: &str| {
+        terraform
+            .write_file("main.tf", &with(more))
+            .and_then(|()| terraform.apply())
+    };
+    let (key, names) = (credentials_hcl(SECRET_ACCESS_KEY), || store.snapshot_names("etcd/a1"));
 
     // A wrong key is an error before anything of the member is there.
-    terraform.configure(&with(&with_key("wrong")))?;
+    terraform.write_config_and_init(&with(&credentials_hcl("wrong")))?;
     let words = [
         "a1",
         "backups",
         "403 SignatureDoesNotMatch",
         "This step changed nothing",
     ];
-    ErrorDiagnostic::expect(
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "snapshots",
@@ -70,42 +78,45 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     )?;
     ensure!(!lab.exec("a1", "systemctl is-active etcd-main")?.success());
 
-    store.fault("write-only")?;
+    store.set_fault("write-only")?;
     apply(&key)?;
-    terraform.nothing_to_do()?;
-    let first = take_and_copy(&lab)?;
-    let copy = Sha256::digest(fs::read(store.file("etcd/a1").join(&first))?);
-    ensure!(on(&lab, "a1", &format!("sha256sum {FOLDER}/{first}"))?.starts_with(&format!("{copy:x}")));
-    ensure!(!fs::read_to_string(terraform.work().join("terraform.tfstate"))?.contains(KEY));
-    ensure!(on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
-    let process = on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
+    terraform.assert_empty_plan()?;
+    let first = take_and_copy_snapshot(&lab)?;
+    let copy = Sha256::digest(fs::read(store.object_path("etcd/a1").join(&first))?);
+    ensure!(run_on(&lab, "a1", &format!("sha256sum {SNAPSHOT_DIR}/{first}"))?.starts_with(&format!("{copy:x}")));
+    ensure!(!fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?.contains(SECRET_ACCESS_KEY));
+    ensure!(run_on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
+    let process = run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
 
     // Retention by age and by count. It counts no snapshot of another cluster, from before the founding, or with a future date.
-    store.fault("")?;
+    store.set_fault("")?;
     let [other, old, future] =
         ["main-2-20200101", "main-20200101", "main-29990101"].map(|day| format!("{day}T000000Z-r1.db"));
     for name in [&other, &old, &future] {
-        fs::copy(store.file("etcd/a1").join(&first), store.file("etcd/a1").join(name))?;
+        fs::copy(
+            store.object_path("etcd/a1").join(&first),
+            store.object_path("etcd/a1").join(name),
+        )?;
     }
     apply(&format!("{key}, max_age = \"30d\""))?;
-    let second = take_and_copy(&lab)?;
+    let second = take_and_copy_snapshot(&lab)?;
     assert_eq!(names(), [other.as_str(), &old, &first, &second, &future]);
     apply(&format!("{key}, keep = 2"))?;
-    let third = take_and_copy(&lab)?;
+    let third = take_and_copy_snapshot(&lab)?;
     assert_eq!(names(), [other.as_str(), &old, &second, &third, &future]);
-    fs::remove_file(store.file("etcd/a1").join(&old))?;
+    fs::remove_file(store.object_path("etcd/a1").join(&old))?;
 
     // A key that the store does not take is refused, and the right one stays.
-    terraform.write(
+    terraform.write_file(
         "main.tf",
-        &with(&format!("{}, secret_key_wo_version = 2", with_key("another"))),
+        &with(&format!("{}, secret_key_wo_version = 2", credentials_hcl("another"))),
     )?;
-    ensure!(terraform.apply_fails()?.contains("SignatureDoesNotMatch"));
-    take_and_copy(&lab)?;
+    ensure!(terraform.apply_expecting_failure()?.contains("SignatureDoesNotMatch"));
+    take_and_copy_snapshot(&lab)?;
 
     apply(&format!("{key}, folder = \"elsewhere\""))?;
     eventually("another place gets the newest snapshot at once", || {
-        Ok(store.names("elsewhere/a1").len() == 1)
+        Ok(store.snapshot_names("elsewhere/a1").len() == 1)
     })?;
 
     // The instance profile. The server's own rules keep these packets in the lab.
@@ -113,40 +124,45 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
         let chain = format!(
             "chain out {{ type nat hook output priority -100; ip daddr 169.254.169.254 tcp dport 80 {rule}; }}"
         );
-        on(
+        run_on(
             &lab,
             "a1",
             &format!("nft 'table ip ec2; flush table ip ec2; table ip ec2 {{ {chain}; }}'"),
         )
     };
     metadata("redirect to :1")?;
-    terraform.write("main.tf", &with(""))?;
-    ensure!(terraform.apply_fails()?.contains("has no instance profile"));
-    metadata(&format!("dnat to {}", store.metadata))?;
-    store.fault("wants-token")?;
+    terraform.write_file("main.tf", &with(""))?;
+    ensure!(terraform.apply_expecting_failure()?.contains("has no instance profile"));
+    metadata(&format!("dnat to {}", store.metadata_address))?;
+    store.set_fault("wants-token")?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    let copied = take_and_copy(&lab)?;
+    terraform.assert_empty_plan()?;
+    let copied = take_and_copy_snapshot(&lab)?;
     ensure!(names().contains(&copied));
-    on(
+    run_on(
         &lab,
         "a1",
-        &format!("! grep -rF -e '{KEY}' -e '{TOKEN}' /etc && ! journalctl | grep -F -e '{KEY}' -e '{TOKEN}'"),
+        &format!(
+            "! grep -rF -e '{SECRET_ACCESS_KEY}' -e '{SESSION_TOKEN}' /etc && ! journalctl | grep -F -e '{SECRET_ACCESS_KEY}' -e '{SESSION_TOKEN}'"
+        ),
     )?;
 
-    terraform.write(
+    terraform.write_file(
         "main.tf",
-        &base.clone().member("snapshots", "{ schedule = \"yearly\" }").render(),
+        &base
+            .clone()
+            .with_member("snapshots", "{ schedule = \"yearly\" }")
+            .render(),
     )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    on(
+    terraform.assert_empty_plan()?;
+    run_on(
         &lab,
         "a1",
         "! ls /etc/etcd/main /etc/systemd/system | grep -e s3 -e copy",
     )?;
     ensure!(
-        on(&lab, "a1", "systemctl show -p MainPID etcd-main")? == process,
+        run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")? == process,
         "etcd was restarted"
     );
     terraform.destroy().map(drop)
@@ -154,20 +170,22 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
-    let lab = Builder::standard(&prefix("bad-store")).only(&["a1"]).up()?;
-    let store = Store::start(&lab)?;
+fn a_failing_bucket_stops_no_local_snapshot() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("bad-store"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let store = S3Server::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let snapshots = store.snapshots(&format!("{}, keep = 1", with_key(KEY)));
-    terraform.configure(
-        &(Configuration::new(&lab, &["a1"], CHOSEN)?
-            .member("snapshots", snapshots)
+    let snapshots = store.snapshots_hcl(&format!("{}, keep = 1", credentials_hcl(SECRET_ACCESS_KEY)));
+    terraform.write_config_and_init(
+        &(Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+            .with_member("snapshots", snapshots)
             .render()
-            + STATUS),
+            + STATUS_HCL),
     )?;
     terraform.apply()?;
-    let status = || terraform.apply().and_then(|_| terraform.output("status"));
-    let good = take_and_copy(&lab)?;
+    let status = || terraform.apply().and_then(|_| terraform.output_value("status"));
+    let good = take_and_copy_snapshot(&lab)?;
     for (fault, words) in [
         ("denies", "403 AccessDenied"),
         ("full", "400 QuotaExceeded"),
@@ -176,38 +194,38 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
         ("swallows", "does not list all of it"),
         ("floods", "too long"),
     ] {
-        store.fault(fault)?;
-        take(&lab)?;
-        eventually(fault, || Ok(journal(&lab).contains(words))).with_context(|| journal(&lab))?;
+        store.set_fault(fault)?;
+        take_snapshot(&lab)?;
+        eventually(fault, || Ok(copy_unit_journal(&lab).contains(words))).with_context(|| copy_unit_journal(&lab))?;
         let status = status()?;
         ensure!(status["problems"].to_string().contains(words), "{}", status["problems"]);
         let copied = status["members"]["a1"]["snapshots"]["copied_taken_at"]
             .as_str()
             .context("no time")?;
         ensure!(good.contains(&copied.replace(['-', ':'], "")), "{copied} of {good}");
-        assert_eq!(store.names("etcd/a1"), [good.as_str()], "{fault}");
-        on(&lab, "a1", &format!("systemctl stop {COPIER}"))?;
+        assert_eq!(store.snapshot_names("etcd/a1"), [good.as_str()], "{fault}");
+        run_on(&lab, "a1", &format!("systemctl stop {COPY_UNIT}"))?;
     }
     // Snapshots continue while an upload waits. Afterwards the newest one follows by itself.
-    store.fault("hangs")?;
-    let (waiting, newest) = (take(&lab)?, take(&lab)?);
-    ensure!(waiting != newest && store.names("etcd/a1") == [good]);
-    store.fault("")?;
+    store.set_fault("hangs")?;
+    let (waiting, newest) = (take_snapshot(&lab)?, take_snapshot(&lab)?);
+    ensure!(waiting != newest && store.snapshot_names("etcd/a1") == [good]);
+    store.set_fault("")?;
     eventually("the newest is copied", || {
-        Ok(store.names("etcd/a1") == [newest.as_str()])
+        Ok(store.snapshot_names("etcd/a1") == [newest.as_str()])
     })?;
     ensure!(status()?["members"]["a1"]["snapshots"]["error"].is_null());
-    store.fault("keeps")?;
-    take_and_copy(&lab)?;
+    store.set_fault("keeps")?;
+    take_and_copy_snapshot(&lab)?;
     ensure!(
         status()?["problems"]
             .to_string()
             .contains("old snapshots could not be deleted from the bucket")
     );
-    store.fault("hangs")?;
-    take(&lab)?;
+    store.set_fault("hangs")?;
+    take_snapshot(&lab)?;
     // The outage blocks no repair.
-    on(&lab, "a1", "systemctl stop etcd-main etcd-snapshot@main.timer")?;
+    run_on(&lab, "a1", "systemctl stop etcd-main etcd-snapshot@main.timer")?;
     terraform.apply()?;
     terraform.destroy()?;
     assert_eq!(leftovers(&lab, "a1")?, "");
@@ -216,40 +234,45 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_trial_runs_as_the_service_does_and_overwrites_nothing() -> Result<()> {
-    let lab = Builder::standard(&prefix("bucket-trial")).only(&["a1"]).up()?;
-    let store = Store::start(&lab)?;
-    store.fault("create-only")?;
+fn the_test_upload_runs_like_the_service_and_overwrites_nothing() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("bucket-trial"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let store = S3Server::start(&lab)?;
+    store.set_fault("create-only")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
+    let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
     let with = |more: &str| {
         base.clone()
-            .member("snapshots", store.snapshots(&(with_key(KEY) + more)))
+            .with_member(
+                "snapshots",
+                store.snapshots_hcl(&(credentials_hcl(SECRET_ACCESS_KEY) + more)),
+            )
             .render()
     };
-    on(&lab, "a1", "echo https_proxy=http://127.0.0.1:1 >>/etc/environment")?;
+    run_on(&lab, "a1", "echo https_proxy=http://127.0.0.1:1 >>/etc/environment")?;
     terraform.converge(&with(""))?;
 
-    crate::harness::unpacked::install(&lab, "a1", "age")?;
-    on(&lab, "a1", "mv /usr/bin/age /srv/age; ln -s /srv/age /usr/bin/age")?;
-    terraform.write(
+    crate::harness::unpacked_packages::install_package(&lab, "a1", "age")?;
+    run_on(&lab, "a1", "mv /usr/bin/age /srv/age; ln -s /srv/age /usr/bin/age")?;
+    terraform.write_file(
         "main.tf",
         &with(&format!(
             ", age_recipients = [{:?}]",
-            crate::harness::store::age_key()?.1
+            crate::harness::store::generate_age_key()?.1
         )),
     )?;
-    terraform.refuses(&["/usr/local/bin"])?;
-    let drop_ins = format!("/etc/systemd/system/{COPIER}.service.d");
+    terraform.assert_apply_fails_with(&["/usr/local/bin"])?;
+    let drop_ins = format!("/etc/systemd/system/{COPY_UNIT}.service.d");
     let proxy = "[Service]\nEnvironment=https_proxy=http://127.0.0.1:2";
-    on(
+    run_on(
         &lab,
         "a1",
         &format!("cp /srv/age /usr/local/bin; mkdir {drop_ins}; echo '{proxy}' >{drop_ins}/proxy.conf"),
     )?;
-    terraform.refuses(&["port 2 "])?;
-    on(&lab, "a1", &format!("rm -r {drop_ins}"))?;
+    terraform.assert_apply_fails_with(&["port 2 "])?;
+    run_on(&lab, "a1", &format!("rm -r {drop_ins}"))?;
     terraform.apply()?;
-    on(&lab, "a1", "! ls /run /run/systemd/system | grep -e trial -e copy")?;
-    take_and_copy(&lab).map(drop)
+    run_on(&lab, "a1", "! ls /run /run/systemd/system | grep -e trial -e copy")?;
+    take_and_copy_snapshot(&lab).map(drop)
 }

@@ -1,7 +1,7 @@
 //! Restoring and recovering, with the provider killed at a random moment: the next apply ends in what was wanted, with everything that was to
 //! be there, and never in an empty cluster or in two.
 //!
-//!     TRIALS=30 ACCEPTANCE_SEED=1 cargo test --features acceptance --test acceptance -- the_provider_is_killed_in_disasters --ignored --nocapture
+//!     TRIALS=30 ACCEPTANCE_SEED=1 cargo test --features acceptance --test acceptance -- the_provider_is_killed_in_disasters_and_converges --ignored --nocapture
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,53 +9,53 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab, Output};
+use etcd_lab::{Lab, LabSpec, Output};
 
-use crate::disasters::lost_quorum::{FORGET, recovery};
-use crate::disasters::restore::{restore, with_snapshot};
-use crate::disasters::snapshots::{etcdutl_status, resource};
-use crate::harness::chance::Chance;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, one_cluster};
+use crate::disasters::lost_quorum::{WIPE_CLUSTER_SCRIPT, recovery_hcl};
+use crate::disasters::restore::{bootstrap_and_snapshot, restore_hcl};
+use crate::disasters::snapshots::{etcdutl_status, snapshot_hcl};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl};
+use crate::harness::rng::SeededRng;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const VERSION: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 /// How many moments the ordinary tests try.
-const MOMENTS: u32 = 4;
+const DEFAULT_KILL_COUNT: u32 = 4;
 
-struct Trials<'a> {
+struct DisasterTrials<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
-    chance: Chance,
+    rng: SeededRng,
     /// A snapshot with these keys, of this revision.
-    file: PathBuf,
-    keys: BTreeSet<String>,
+    snapshot_file: PathBuf,
+    snapshot_keys: BTreeSet<String>,
     /// How long an uninterrupted apply takes: a restore, a recovery, a snapshot.
-    usual: [Duration; 3],
+    usual_apply_times: [Duration; 3],
 }
 
 /// The first apply's output, and when it was killed; `None` if it finished first.
-type Killed = Option<(Output, Duration)>;
+type KilledApply = Option<(Output, Duration)>;
 
-impl<'a> Trials<'a> {
+impl<'a> DisasterTrials<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
-        let (file, _, keys, _) = with_snapshot(lab, &terraform, VERSION, "")?;
+        let (file, _, snapshot_keys, _) = bootstrap_and_snapshot(lab, &terraform, ETCD_VERSION, "")?;
         let kept = lab.known_hosts_file().with_file_name("kept.db");
         fs::copy(&file, &kept)?;
         let trials = Self {
             lab,
             terraform,
-            chance: Chance::new(),
-            file: kept,
-            keys,
-            usual: [Duration::from_secs(12), Duration::from_secs(12), Duration::from_secs(3)],
+            rng: SeededRng::new(),
+            snapshot_file: kept,
+            snapshot_keys,
+            usual_apply_times: [Duration::from_secs(12), Duration::from_secs(12), Duration::from_secs(3)],
         };
         trials.destroy_and_wipe()?;
-        eprintln!("ACCEPTANCE_SEED={}", trials.chance.seed());
+        eprintln!("ACCEPTANCE_SEED={}", trials.rng.seed());
         Ok(trials)
     }
 
@@ -77,24 +77,24 @@ impl<'a> Trials<'a> {
     }
 
     fn configuration(&self, hosts: &[&str]) -> Result<Configuration> {
-        Ok(Configuration::new(self.lab, hosts, VERSION)?.member("on_destroy", quoted("delete_data")))
+        Ok(Configuration::new(self.lab, hosts, ETCD_VERSION)?.with_member("on_destroy", hcl_string("delete_data")))
     }
 
     /// Applies, and kills the provider at a random moment.
-    fn cut_short(&mut self, kind: usize) -> Result<Killed> {
+    fn apply_and_kill(&mut self, kind: usize) -> Result<KilledApply> {
         self.terraform
             .run(&["plan", "-input=false", "-no-color", "-out=saved.plan"])?
             .ok()?;
-        let after = self.usual[kind].mul_f64(self.chance.fraction());
+        let after = self.usual_apply_times[kind].mul_f64(self.rng.fraction());
         let begun = Instant::now();
         let mut running = self
             .terraform
-            .start(&["apply", "-input=false", "-no-color", "saved.plan"])?;
-        while begun.elapsed() < after && !running.ended()? {
+            .start_in_background(&["apply", "-input=false", "-no-color", "saved.plan"])?;
+        while begun.elapsed() < after && !running.has_ended()? {
             std::thread::sleep(Duration::from_millis(5));
         }
-        if running.ended()? {
-            self.usual[kind] = begun.elapsed();
+        if running.has_ended()? {
+            self.usual_apply_times[kind] = begun.elapsed();
             running.wait()?.ok()?;
             return Ok(None);
         }
@@ -104,8 +104,8 @@ impl<'a> Trials<'a> {
         Ok((!said.success()).then_some((said, after)))
     }
 
-    fn keys_at(&self, host: &str) -> Result<BTreeSet<String>> {
-        let text = ctl(self.lab, host, "get --prefix --keys-only written/")?;
+    fn written_keys_on(&self, host: &str) -> Result<BTreeSet<String>> {
+        let text = run_etcdctl(self.lab, host, "get --prefix --keys-only written/")?;
         Ok(text
             .lines()
             .filter(|line| !line.is_empty())
@@ -113,74 +113,77 @@ impl<'a> Trials<'a> {
             .collect())
     }
 
-    fn words(&self, what: &str, killed: &Killed) -> String {
+    fn describe_trial(&self, what: &str, killed: &KilledApply) -> String {
         let said = killed
             .as_ref()
             .map(|(said, after)| format!("killed after {after:?}; it said:\n{}{}", said.stdout, said.stderr));
         format!(
             "ACCEPTANCE_SEED={}: {what}, {}",
-            self.chance.seed(),
+            self.rng.seed(),
             said.unwrap_or_default()
         )
     }
 
-    fn restores(&mut self) -> Result<bool> {
-        let configuration = self.configuration(&HOSTS)?.cluster("restore", restore(&self.file, ""));
-        self.terraform.write("main.tf", &configuration.render())?;
-        let killed = self.cut_short(0)?;
-        let what = || self.words("restore", &killed);
+    fn run_restore_trial(&mut self) -> Result<bool> {
+        let configuration = self
+            .configuration(&HOSTS)?
+            .with_cluster("restore", restore_hcl(&self.snapshot_file, ""));
+        self.terraform.write_file("main.tf", &configuration.render())?;
+        let killed = self.apply_and_kill(0)?;
+        let what = || self.describe_trial("restore", &killed);
         if killed.is_some() {
             self.terraform.apply().with_context(what)?;
         }
-        one_cluster(self.lab, &HOSTS).with_context(what)?;
+        assert_one_cluster(self.lab, &HOSTS).with_context(what)?;
         for host in HOSTS {
             ensure!(
-                self.keys_at(host)? == self.keys,
+                self.written_keys_on(host)? == self.snapshot_keys,
                 "{host} does not hold what the snapshot holds: {}",
                 what()
             );
         }
-        self.terraform.nothing_to_do().with_context(what)?;
+        self.terraform.assert_empty_plan().with_context(what)?;
         let at = killed.as_ref().map(|(_, after)| *after);
         self.destroy_and_wipe()?;
         eprintln!("restore: killed after {at:.2?}, converged");
         Ok(at.is_some())
     }
 
-    fn recovers(&mut self) -> Result<bool> {
-        self.terraform.write("main.tf", &self.configuration(&HOSTS)?.render())?;
+    fn run_recovery_trial(&mut self) -> Result<bool> {
+        self.terraform
+            .write_file("main.tf", &self.configuration(&HOSTS)?.render())?;
         self.terraform.apply()?;
-        let old = one_cluster(self.lab, &HOSTS)?;
-        ctl(self.lab, "a1", "put kept yes")?;
+        let old = assert_one_cluster(self.lab, &HOSTS)?;
+        run_etcdctl(self.lab, "a1", "put kept yes")?;
         eventually("it is on a1", || {
-            Ok(ctl(self.lab, "a1", "get --consistency=s --print-value-only kept")?.trim() == "yes")
+            Ok(run_etcdctl(self.lab, "a1", "get --consistency=s --print-value-only kept")?.trim() == "yes")
         })?;
         self.lab.power_off("b1")?;
         self.lab.power_off("c1")?;
         let two = ["a1", "a2"];
         let configuration = self
             .configuration(&two)?
-            .cluster("recovery", recovery("a1", &["b1", "c1"]));
-        self.terraform.write("main.tf", &configuration.render())?;
-        let killed = self.cut_short(1)?;
-        let what = || self.words("recovery", &killed);
+            .with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
+        self.terraform.write_file("main.tf", &configuration.render())?;
+        let killed = self.apply_and_kill(1)?;
+        let what = || self.describe_trial("recovery", &killed);
         if killed.is_some() {
             self.terraform.apply().with_context(what)?;
         }
         ensure!(
-            one_cluster(self.lab, &two).with_context(what)? != old,
+            assert_one_cluster(self.lab, &two).with_context(what)? != old,
             "the old cluster: {}",
             what()
         );
         for host in two {
-            let kept = ctl(self.lab, host, "get --print-value-only kept")?;
+            let kept = run_etcdctl(self.lab, host, "get --print-value-only kept")?;
             ensure!(kept.trim() == "yes", "{host} lost it: {}", what());
         }
-        self.terraform.nothing_to_do().with_context(what)?;
+        self.terraform.assert_empty_plan().with_context(what)?;
         let at = killed.as_ref().map(|(_, after)| *after);
         for host in ["b1", "c1"] {
             self.lab.power_on(host)?;
-            self.lab.exec(host, FORGET)?.ok()?;
+            self.lab.exec(host, WIPE_CLUSTER_SCRIPT)?.ok()?;
         }
         self.destroy_and_wipe()?;
         self.lab.exec("a2", "rm -rf /var/lib/etcd")?.ok()?;
@@ -188,19 +191,19 @@ impl<'a> Trials<'a> {
         Ok(at.is_some())
     }
 
-    fn snapshots(&mut self) -> Result<bool> {
-        let path = self.terraform.work().join("taken.db");
+    fn run_snapshot_trial(&mut self) -> Result<bool> {
+        let path = self.terraform.work_dir().join("taken.db");
         let configuration = self
             .configuration(&HOSTS)?
-            .cluster("restore", restore(&self.file, ""))
+            .with_cluster("restore", restore_hcl(&self.snapshot_file, ""))
             .render();
-        self.terraform.write("main.tf", &configuration)?;
+        self.terraform.write_file("main.tf", &configuration)?;
         self.terraform.apply()?;
-        let arguments = format!("path = {}", quoted(&path.display().to_string()));
+        let arguments = format!("path = {}", hcl_string(&path.display().to_string()));
         self.terraform
-            .write("main.tf", &(configuration + &resource(&arguments)))?;
-        let killed = self.cut_short(2)?;
-        let what = || self.words("snapshot", &killed);
+            .write_file("main.tf", &(configuration + &snapshot_hcl(&arguments)))?;
+        let killed = self.apply_and_kill(2)?;
+        let what = || self.describe_trial("snapshot", &killed);
         // Whole, or not there.
         if path.exists() {
             etcdutl_status(&path).with_context(what)?;
@@ -209,8 +212,8 @@ impl<'a> Trials<'a> {
             self.terraform.apply().with_context(what)?;
         }
         etcdutl_status(&path).with_context(what)?;
-        self.terraform.nothing_to_do().with_context(what)?;
-        let left = fs::read_dir(self.terraform.work())?
+        self.terraform.assert_empty_plan().with_context(what)?;
+        let left = fs::read_dir(self.terraform.work_dir())?
             .flatten()
             .filter(|entry| entry.file_name().to_string_lossy().contains("partial"));
         ensure!(left.count() == 0, "a piece is left: {}", what());
@@ -224,12 +227,14 @@ impl<'a> Trials<'a> {
 
 #[test]
 #[ignore = "by name: tests/slow disasters"]
-fn a_restore_is_interrupted() -> Result<()> {
-    let lab = Builder::standard(&prefix("restore-kill")).only(&HOSTS).up()?;
-    let mut trials = Trials::new(&lab)?;
+fn an_interrupted_restore_converges() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("restore-kill"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    let mut trials = DisasterTrials::new(&lab)?;
     let mut killed = 0;
-    for _ in 0..MOMENTS {
-        killed += u32::from(trials.restores()?);
+    for _ in 0..DEFAULT_KILL_COUNT {
+        killed += u32::from(trials.run_restore_trial()?);
     }
     ensure!(killed > 0, "none of the applies was interrupted");
     Ok(())
@@ -237,15 +242,15 @@ fn a_restore_is_interrupted() -> Result<()> {
 
 #[test]
 #[ignore = "takes half a minute for each trial: run it by name with --ignored"]
-fn the_provider_is_killed_in_disasters() -> Result<()> {
+fn the_provider_is_killed_in_disasters_and_converges() -> Result<()> {
     let wanted: u32 = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => 6,
     };
-    let lab = Builder::standard(&prefix("disasters"))
-        .only(&["a1", "a2", "b1", "c1"])
-        .up()?;
-    let mut trials = Trials::new(&lab)?;
+    let lab = LabSpec::standard(&lab_prefix("disasters"))
+        .only_hosts(&["a1", "a2", "b1", "c1"])
+        .start()?;
+    let mut trials = DisasterTrials::new(&lab)?;
     let (mut killed, mut by_kind) = (0, [0; 3]);
     for round in 0.. {
         if killed >= wanted {
@@ -257,9 +262,9 @@ fn the_provider_is_killed_in_disasters() -> Result<()> {
         );
         let kind = (round % 3) as usize;
         let was = match kind {
-            0 => trials.restores(),
-            1 => trials.recovers(),
-            _ => trials.snapshots(),
+            0 => trials.run_restore_trial(),
+            1 => trials.run_recovery_trial(),
+            _ => trials.run_snapshot_trial(),
         };
         let was = u32::from(was?);
         killed += was;

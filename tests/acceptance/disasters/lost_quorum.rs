@@ -4,46 +4,46 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 
-use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::extent::Extent;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster, status};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::extent::TestExtent;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, member_status, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 use crate::scripts::flows::{RECOVER, RECOVER_OTHERS, Recording};
-use crate::security::access::{ACCESS, equip, is_on};
+use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, install_writer_certificate};
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const AFTER: [&str; 3] = ["a1", "a2", "b2"];
+const HOSTS_AFTER_RECOVERY: [&str; 3] = ["a1", "a2", "b2"];
 /// Has etcd write nothing into its database before it has to.
-const LAZY: &str = "{ \"backend-batch-interval\" = \"600s\", \"backend-batch-limit\" = \"1000000\" }";
+const DELAYED_COMMIT_CONFIG: &str = "{ \"backend-batch-interval\" = \"600s\", \"backend-batch-limit\" = \"1000000\" }";
 
 /// Has a server forget that it was one of a cluster.
-pub(crate) const FORGET: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
+pub(crate) const WIPE_CLUSTER_SCRIPT: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
     systemctl disable --now etcd-main etcd-hosts@main.path; userdel etcd-main; rm -rf /var/lib/etcd /etc/etcd /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
      systemctl daemon-reload; sed -i '/^# BEGIN etcd cluster/,/^# END etcd cluster/d' /etc/hosts";
 
 /// `recovery` from `survivor` without `lost`, in the words that it takes.
-pub(crate) fn recovery(survivor: &str, lost: &[&str]) -> String {
-    let names: Vec<String> = lost.iter().map(|name| quoted(name)).collect();
+pub(crate) fn recovery_hcl(survivor: &str, lost: &[&str]) -> String {
+    let names: Vec<String> = lost.iter().map(|name| hcl_string(name)).collect();
     let words = format!(
         "Recover main from {survivor}, and lose the writes that only {} had",
         lost.join(", ")
     );
     format!(
         "{{ survivor = {}, lost = [{}], accept_data_loss = {} }}",
-        quoted(survivor),
+        hcl_string(survivor),
         names.join(", "),
-        quoted(&words)
+        hcl_string(&words)
     )
 }
 
 /// Wants the cluster to be complained of in these words.
-fn complains(complaints: &[ErrorDiagnostic], words: &str) -> Result<()> {
+fn assert_cluster_error(complaints: &[ErrorDiagnostic], words: &str) -> Result<()> {
     let said = complaints
         .iter()
         .any(|one| one.address == "etcd_cluster.main" && one.text.contains(words));
@@ -52,8 +52,8 @@ fn complains(complaints: &[ErrorDiagnostic], words: &str) -> Result<()> {
 }
 
 /// The keys that this host's member has locally.
-fn keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
-    let text = ctl(lab, host, "get --prefix --keys-only --consistency=s written/")?;
+fn local_written_keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
+    let text = run_etcdctl(lab, host, "get --prefix --keys-only --consistency=s written/")?;
     Ok(text
         .lines()
         .filter(|line| !line.is_empty())
@@ -62,46 +62,55 @@ fn keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
 }
 
 /// Whether anything that was written is in the member's database, or all of it in its log alone.
-fn is_in_database(lab: &Lab, host: &str) -> Result<bool> {
+fn writes_reached_database(lab: &Lab, host: &str) -> Result<bool> {
     let look = "grep -qa written/1 /var/lib/etcd/main/member/snap/db";
     Ok(lab.exec(host, look)?.success())
 }
 
 /// Crashes the member, so that what was written is in its log alone.
-fn crash(lab: &Lab, host: &str) -> Result<()> {
+fn crash_member(lab: &Lab, host: &str) -> Result<()> {
     lab.exec(host, "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main")?
         .ok()?;
-    ensure!(!is_in_database(lab, host)?, "the database was written in the meantime");
+    ensure!(
+        !writes_reached_database(lab, host)?,
+        "the database was written in the meantime"
+    );
     Ok(())
 }
 
 /// With `harder` access control is on, and the survivor crashes.
-fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).up()?;
-    lab.wan_everywhere(Delay::ms(10.0))?;
+fn check_recovery_from_survivor(
+    test: &str,
+    terraform: &str,
+    etcd: &str,
+    harder: bool,
+    extent: TestExtent,
+) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(test)).start()?;
+    lab.set_all_link_delays(Delay::ms(10.0))?;
     let mut terraform = Terraform::new(&lab, terraform)?;
     let recording = Recording::start(&mut terraform)?;
     let of = |hosts: &[&str]| -> Result<Configuration> {
         let configuration = Configuration::new(&lab, hosts, etcd)?;
         Ok(if harder {
-            configuration.member("config", LAZY)
+            configuration.with_member("config", DELAYED_COMMIT_CONFIG)
         } else {
             configuration
         })
     };
-    let also = if harder { ACCESS } else { "" };
-    terraform.configure(&(of(&HOSTS)?.render() + also))?;
+    let also = if harder { ACCESS_CONTROL_HCL } else { "" };
+    terraform.write_config_and_init(&(of(&HOSTS)?.render() + also))?;
     terraform.apply()?;
     if harder {
-        equip(&lab, &terraform, &["a1", "a2", "b1", "b2", "c1"])?;
+        install_writer_certificate(&lab, &terraform, &["a1", "a2", "b1", "b2", "c1"])?;
     }
-    let old = one_cluster(&lab, &HOSTS)?;
+    let old = assert_one_cluster(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
-    eventually("some of it is written", || Ok(writer.acknowledged() > 100))?;
+    eventually("some of it is written", || Ok(writer.acknowledged_count() > 100))?;
 
     // Nothing of it as long as there may be a quorum.
-    let wanted = of(&AFTER)?.cluster("recovery", recovery("a1", &["b1", "c1"]));
-    terraform.write("main.tf", &(wanted.render() + also))?;
+    let wanted = of(&HOSTS_AFTER_RECOVERY)?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
+    terraform.write_file("main.tf", &(wanted.render() + also))?;
     let complaints = terraform.apply_errors()?;
     ensure!(
         complaints
@@ -109,37 +118,43 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
             .any(|one| one.text.contains("is not lost") || one.text.contains("Code: recovery-lost-server-answers")),
         "{complaints:#?}"
     );
-    ensure!(one_cluster(&lab, &HOSTS)? == old, "something was changed");
-    writer.stop()?.nothing_lost()?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == old, "something was changed");
+    writer.stop()?.assert_nothing_lost()?;
     let writer = Writer::start(&lab, &HOSTS)?;
-    eventually("more of it is written", || Ok(writer.acknowledged() > 100))?;
+    eventually("more of it is written", || Ok(writer.acknowledged_count() > 100))?;
     // An entry's commit reaches the disk with the next entry, so a crash may lose the last commit marks.
-    let before = keys(&lab, "a1")?;
-    eventually("some more is on a1", || Ok(keys(&lab, "a1")?.len() > before.len() + 30))?;
+    let before = local_written_keys(&lab, "a1")?;
+    eventually("some more is on a1", || {
+        Ok(local_written_keys(&lab, "a1")?.len() > before.len() + 30)
+    })?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     writer.stop().ok();
-    let before = if harder { before } else { keys(&lab, "a1")? };
+    let before = if harder {
+        before
+    } else {
+        local_written_keys(&lab, "a1")?
+    };
     ensure!(before.len() > 200, "{} keys", before.len());
     if harder {
-        crash(&lab, "a1")?;
+        crash_member(&lab, "a1")?;
     }
 
-    if extent == Extent::Full {
+    if extent == TestExtent::Full {
         // In other words it is not done either.
-        let careless = wanted.clone().cluster(
+        let careless = wanted.clone().with_cluster(
             "recovery",
             "{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = \"yes\" }",
         );
-        terraform.write("main.tf", &(careless.render() + also))?;
+        terraform.write_file("main.tf", &(careless.render() + also))?;
         let complaints = terraform.apply_errors()?;
-        complains(
+        assert_cluster_error(
             &complaints,
             "Recover main from a1, and lose the writes that only b1, c1 had",
         )?;
     }
 
-    terraform.write("main.tf", &(wanted.render() + also))?;
+    terraform.write_file("main.tf", &(wanted.render() + also))?;
     // A server that comes with the recovery is not ready. There is no way back from a recovery, so it has not begun.
     let token = || lab.exec("a1", "cat /etc/etcd/main/token")?.ok();
     let old_token = token()?;
@@ -158,58 +173,68 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     ensure!(said.contains("Member b1 was only removed from the state"), "{said}");
     ensure!(token()? == old_token, "the recovery has begun");
     lab.exec("b2", "systemctl stop taken")?.ok()?;
-    let recovered = terraform.coded("apply", &[])?.warned("cluster-recovered", &[])?;
+    let recovered = terraform
+        .run_with_codes("apply", &[])?
+        .expect_warning("cluster-recovered", &[])?;
     ensure!(
-        !recovered.text().contains("userdel"),
+        !recovered.flat_text().contains("userdel"),
         "a clean-up for lost machines: {recovered}"
     );
-    let new = one_cluster(&lab, &AFTER)?;
+    let new = assert_one_cluster(&lab, &HOSTS_AFTER_RECOVERY)?;
     ensure!(new != old, "it has the old one's ID");
-    for host in AFTER {
-        let after = keys(&lab, host)?;
+    for host in HOSTS_AFTER_RECOVERY {
+        let after = local_written_keys(&lab, host)?;
         ensure!(
             after.is_superset(&before),
             "{host} lacks {:?}",
             before.difference(&after).take(3)
         );
     }
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     if harder {
-        is_on(&lab, &terraform, "b2", etcd)?;
+        assert_access_control_works(&lab, &terraform, "b2", etcd)?;
     }
     let aside = lab.exec("a1", "ls -d /var/lib/etcd/main/member.before-*")?.ok()?;
     ensure!(aside.lines().count() == 1, "its old data is not aside: {aside}");
-    for host in AFTER {
+    for host in HOSTS_AFTER_RECOVERY {
         let state = terraform.attributes(&format!("etcd_member.this[{host:?}]"))?;
-        let seen = status(&lab, host)?;
+        let seen = member_status(&lab, host)?;
         ensure!(state["member_id"] == format!("{:x}", seen.member_id), "{state:#}");
         ensure!(state["cluster_id"] == format!("{new:x}"), "{state:#}");
     }
 
-    if extent == Extent::Full {
+    if extent == TestExtent::Full {
         // The old ones come back to life, even as a quorum of what they were: they are another cluster.
         lab.power_on("b1")?;
         lab.power_on("c1")?;
         for host in ["b1", "c1"] {
             eventually("the old member runs", || Ok(lab.exec(host, "pgrep -x etcd")?.success()))?;
         }
-        let writer = Writer::start(&lab, &AFTER)?;
-        eventually("the new one goes on beside them", || Ok(writer.acknowledged() > 300))?;
-        writer.stop()?.nothing_lost()?;
-        ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
+        let writer = Writer::start(&lab, &HOSTS_AFTER_RECOVERY)?;
+        eventually("the new one goes on beside them", || {
+            Ok(writer.acknowledged_count() > 300)
+        })?;
+        writer.stop()?.assert_nothing_lost()?;
+        ensure!(
+            assert_one_cluster(&lab, &HOSTS_AFTER_RECOVERY)? == new,
+            "another cluster"
+        );
         let names: BTreeSet<String> = member_list(&lab, "a1")?.into_iter().map(|member| member.name).collect();
         ensure!(
-            names == AFTER.iter().map(|name| (*name).to_owned()).collect(),
+            names == HOSTS_AFTER_RECOVERY.iter().map(|name| (*name).to_owned()).collect(),
             "{names:?}"
         );
     }
 
     // The recovery is recorded in the state. Removing it from the configuration changes nothing.
-    terraform.write("main.tf", &(of(&AFTER)?.render() + also))?;
+    terraform.write_file("main.tf", &(of(&HOSTS_AFTER_RECOVERY)?.render() + also))?;
     terraform.apply()?;
-    ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
-    terraform.nothing_to_do().context("after recovery was taken out")?;
-    if extent == Extent::Core {
+    ensure!(
+        assert_one_cluster(&lab, &HOSTS_AFTER_RECOVERY)? == new,
+        "another cluster"
+    );
+    terraform.assert_empty_plan().context("after recovery was taken out")?;
+    if extent == TestExtent::Core {
         recording.compare(&lab, &[RECOVER])?;
     }
     Ok(())
@@ -217,24 +242,24 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
 
 #[test]
 fn a_lost_majority_is_survived() -> Result<()> {
-    goes_on("quorum", "1.11", CHOSEN, false, Extent::Core)
+    check_recovery_from_survivor("quorum", "1.11", TESTED_ETCD_VERSION, false, TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_survivor_that_crashed_goes_on_with_its_access_control() -> Result<()> {
-    goes_on("quorum-crash", "1.15", "3.5.30", true, Extent::Full)
+fn a_survivor_that_crashed_is_recovered_with_its_access_control() -> Result<()> {
+    check_recovery_from_survivor("quorum-crash", "1.15", "3.5.30", true, TestExtent::Full)
 }
 
 /// A survivor that crashed with all that was written in its log alone.
-fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
+fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
     let terraform = Terraform::new(lab, "1.15")?;
     let of = |hosts: &[&str]| -> Result<Configuration> {
-        let configuration = Configuration::new(lab, hosts, etcd)?.member("config", LAZY);
-        let configuration = configuration.member("on_destroy", quoted("delete_data"));
-        Ok(configuration.cluster("tls", format!("{{ enabled = {tls} }}")))
+        let configuration = Configuration::new(lab, hosts, etcd)?.with_member("config", DELAYED_COMMIT_CONFIG);
+        let configuration = configuration.with_member("on_destroy", hcl_string("delete_data"));
+        Ok(configuration.with_cluster("tls", format!("{{ enabled = {tls} }}")))
     };
-    terraform.configure(&of(&HOSTS)?.render())?;
+    terraform.write_config_and_init(&of(&HOSTS)?.render())?;
     terraform.apply()?;
     let all: BTreeSet<String> = (0..2000).map(|number| format!("written/{number}")).collect();
     for some in all.iter().collect::<Vec<_>>().chunks(100) {
@@ -242,35 +267,35 @@ fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
             .iter()
             .map(|key| format!("put {key} {}\n", "x".repeat(500)))
             .collect();
-        ctl(lab, "b1", &format!("txn <<'END'\n\n{puts}\n\nEND"))?;
+        run_etcdctl(lab, "b1", &format!("txn <<'END'\n\n{puts}\n\nEND"))?;
     }
-    eventually("all of it is on a1", || Ok(keys(lab, "a1")? == all))?;
+    eventually("all of it is on a1", || Ok(local_written_keys(lab, "a1")? == all))?;
     // An entry's commit reaches the disk with the next entry.
-    ctl(lab, "b1", "put next 1")?;
+    run_etcdctl(lab, "b1", "put next 1")?;
     eventually("the next is on a1", || {
-        Ok(!ctl(lab, "a1", "get --consistency=s next")?.is_empty())
+        Ok(!run_etcdctl(lab, "a1", "get --consistency=s next")?.is_empty())
     })?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
-    crash(lab, "a1")?;
-    let wanted = of(&["a1"])?.cluster("recovery", recovery("a1", &["b1", "c1"]));
-    terraform.write("main.tf", &wanted.render())?;
+    crash_member(lab, "a1")?;
+    let wanted = of(&["a1"])?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
+    terraform.write_file("main.tf", &wanted.render())?;
     let begun = Instant::now();
     terraform.apply()?;
     eprintln!(
         "recovered from the log of etcd {etcd}, TLS {tls}, in {:.1?}",
         begun.elapsed()
     );
-    let after = keys(lab, "a1")?;
+    let after = local_written_keys(lab, "a1")?;
     ensure!(after == all, "{} of {} are left", after.len(), all.len());
     // The temporary configuration and listener are gone.
     let once = lab.exec("a1", "ls /etc/etcd/main/snapshot.yaml; ss -Hltn sport = :23790")?;
     ensure!(once.stdout.trim().is_empty(), "{}", once.stdout);
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     terraform.destroy()?;
     for host in ["b1", "c1"] {
         lab.power_on(host)?;
-        lab.exec(host, FORGET)?.ok()?;
+        lab.exec(host, WIPE_CLUSTER_SCRIPT)?.ok()?;
     }
     lab.exec("a1", "rm -rf /var/lib/etcd")?.ok().map(drop)
 }
@@ -278,50 +303,58 @@ fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivors_log_is_read_to_its_end() -> Result<()> {
-    let lab = Builder::standard(&prefix("quorum-log")).only(&HOSTS).up()?;
-    the_log_is_read(&lab, "3.4.23", false)?;
-    the_log_is_read(&lab, "3.7.3", false)
+    let lab = LabSpec::standard(&lab_prefix("quorum-log"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    check_wal_is_replayed(&lab, "3.4.23", false)?;
+    check_wal_is_replayed(&lab, "3.7.3", false)
 }
 
 #[test]
 #[ignore = "takes minutes: run it by name with --ignored"]
 fn every_survivors_log_is_read_to_its_end() -> Result<()> {
-    let lab = Builder::standard(&prefix("quorum-logs")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("quorum-logs"))
+        .only_hosts(&HOSTS)
+        .start()?;
     for etcd in ["3.4.23", "3.5.30", "3.6.16", "3.7.3"] {
-        the_log_is_read(&lab, etcd, true)?;
-        the_log_is_read(&lab, etcd, false)?;
+        check_wal_is_replayed(&lab, etcd, true)?;
+        check_wal_is_replayed(&lab, etcd, false)?;
     }
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
-    const FIVE: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-    let lab = Builder::standard(&prefix("quorum-five")).up()?;
+fn other_survivors_are_stopped_and_join_again() -> Result<()> {
+    const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
+    let lab = LabSpec::standard(&lab_prefix("quorum-five")).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let recording = Recording::start(&mut terraform)?;
-    terraform.configure(&Configuration::new(&lab, &FIVE, "3.7.3")?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &FIVE_HOSTS, "3.7.3")?.render())?;
     terraform.apply()?;
-    let old = one_cluster(&lab, &FIVE)?;
-    ctl(&lab, "a1", "put kept yes")?;
+    let old = assert_one_cluster(&lab, &FIVE_HOSTS)?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
     eventually("it is everywhere", || {
-        Ok(ctl(&lab, "b2", "get --consistency=s --print-value-only kept")?.trim() == "yes")
+        Ok(run_etcdctl(&lab, "b2", "get --consistency=s --print-value-only kept")?.trim() == "yes")
     })?;
     ["a1", "b1", "c1"].iter().try_for_each(|host| lab.power_off(host))?;
     let two = ["a2", "b2"];
     // A lost server that is not named prevents the recovery.
-    let unnamed = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1"]));
-    terraform.write("main.tf", &unnamed.render())?;
+    let unnamed = Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1"]));
+    terraform.write_file("main.tf", &unnamed.render())?;
     let complaints = terraform.apply_errors()?;
-    complains(&complaints, "\"c1\" is removed from `servers`")?;
-    let named = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1", "c1"]));
-    terraform.write("main.tf", &named.render())?;
+    assert_cluster_error(&complaints, "\"c1\" is removed from `servers`")?;
+    let named =
+        Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1", "c1"]));
+    terraform.write_file("main.tf", &named.render())?;
     terraform.apply()?;
-    ensure!(one_cluster(&lab, &two)? != old, "it has the old one's ID");
-    ensure!(ctl(&lab, "b2", "get --print-value-only kept")?.trim() == "yes", "lost");
+    ensure!(assert_one_cluster(&lab, &two)? != old, "it has the old one's ID");
+    ensure!(
+        run_etcdctl(&lab, "b2", "get --print-value-only kept")?.trim() == "yes",
+        "lost"
+    );
     let aside = lab.exec("b2", "ls -d /var/lib/etcd/main/member.before-*")?.ok()?;
     ensure!(aside.lines().count() == 1, "{aside}");
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     recording.compare(&lab, &[RECOVER_OTHERS])
 }

@@ -3,38 +3,38 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use crate::disasters::bucket::take_and_copy;
+use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::harness::configuration::Configuration;
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, leftovers, on, one_cluster};
-use crate::harness::store::{KEY, Store, TOKEN, age_key, with_key};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, leftovers, run_etcdctl, run_on};
+use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, SESSION_TOKEN, credentials_hcl, generate_age_key};
 use crate::harness::terraform::Terraform;
-use crate::harness::unpacked;
-use crate::prefix;
+use crate::harness::unpacked_packages;
+use crate::lab_prefix;
 
 /// Adds so many MiB to the database, through a1.
-pub(crate) fn fill(lab: &Lab, mebibytes: usize) -> Result<()> {
-    on(lab, "a1", "head -c 786432 /dev/urandom | base64 -w 0 >/root/value")?;
-    (0..mebibytes).try_for_each(|number| ctl(lab, "a1", &format!("put large/{number} </root/value")).map(drop))
+pub(crate) fn fill_database(lab: &Lab, mebibytes: usize) -> Result<()> {
+    run_on(lab, "a1", "head -c 786432 /dev/urandom | base64 -w 0 >/root/value")?;
+    (0..mebibytes).try_for_each(|number| run_etcdctl(lab, "a1", &format!("put large/{number} </root/value")).map(drop))
 }
 
-fn fails_with(terraform: &Terraform<'_>, arguments: &[&str], words: &str) -> Result<()> {
+fn assert_apply_fails_with(terraform: &Terraform<'_>, arguments: &[&str], words: &str) -> Result<()> {
     let output = terraform.run(&[&["apply", "-auto-approve", "-json"], arguments].concat())?;
-    let said = ErrorDiagnostic::all(&output.stdout);
+    let said = ErrorDiagnostic::parse_all(&output.stdout);
     ensure!(said.len() == 1 && said[0].text.contains(words), "{words}: {said:#?}");
-    ensure!(!output.stdout.contains(TOKEN), "{said:#?}");
+    ensure!(!output.stdout.contains(SESSION_TOKEN), "{said:#?}");
     eprintln!("{}", said[0].text);
     Ok(())
 }
 
-fn keeps_secrets(terraform: &Terraform<'_>, log: &std::path::Path) -> Result<()> {
-    for file in [log, &terraform.work().join("terraform.tfstate")] {
+fn assert_no_secret_leaked(terraform: &Terraform<'_>, log: &std::path::Path) -> Result<()> {
+    for file in [log, &terraform.work_dir().join("terraform.tfstate")] {
         let text = fs::read_to_string(file)?;
         ensure!(
-            ![KEY, TOKEN, "AGE-SECRET-KEY-1"]
+            ![SECRET_ACCESS_KEY, SESSION_TOKEN, "AGE-SECRET-KEY-1"]
                 .iter()
                 .any(|secret| text.contains(secret)),
             "{file:?}"
@@ -45,50 +45,51 @@ fn keeps_secrets(terraform: &Terraform<'_>, log: &std::path::Path) -> Result<()>
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()> {
-    const NEW: [&str; 3] = ["b1", "b2", "c1"];
-    const RESTORE: [&str; 1] = ["-var=restore=true"];
-    let lab = Builder::standard(&prefix("off-site"))
-        .only(&["a1", "b1", "b2", "c1"])
-        .up()?;
-    let store = Store::start(&lab)?;
-    let ((identity, recipient), (_, second)) = (age_key()?, age_key()?);
+fn one_command_restores_from_a_bucket_into_other_networks() -> Result<()> {
+    const NEW_HOSTS: [&str; 3] = ["b1", "b2", "c1"];
+    const RESTORE_OPTION: [&str; 1] = ["-var=restore=true"];
+    let lab = LabSpec::standard(&lab_prefix("off-site"))
+        .only_hosts(&["a1", "b1", "b2", "c1"])
+        .start()?;
+    let store = S3Server::start(&lab)?;
+    let ((identity, recipient), (_, second)) = (generate_age_key()?, generate_age_key()?);
     let lost = Terraform::new(&lab, "1.11")?;
-    let snapshots = store.snapshots(&format!(
+    let snapshots = store.snapshots_hcl(&format!(
         "{}, age_recipients = [{second:?}, {recipient:?}]",
-        with_key(KEY)
+        credentials_hcl(SECRET_ACCESS_KEY)
     ));
-    lost.configure(
-        &Configuration::new(&lab, &["a1"], CHOSEN)?
-            .member("snapshots", snapshots)
+    lost.write_config_and_init(
+        &Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+            .with_member("snapshots", snapshots)
             .render(),
     )?;
-    fails_with(&lost, &[], "Install the package age")?;
-    unpacked::install(&lab, "a1", "age")?;
+    assert_apply_fails_with(&lost, &[], "Install the package age")?;
+    unpacked_packages::install_package(&lab, "a1", "age")?;
     lost.apply()?;
-    take_and_copy(&lab)?;
-    ctl(&lab, "a1", "put last a-value-in-plain-text")?;
-    let newest = take_and_copy(&lab)?;
-    let copy = fs::read(store.file(&format!("etcd/a1/{newest}.age")))?;
+    take_and_copy_snapshot(&lab)?;
+    run_etcdctl(&lab, "a1", "put last a-value-in-plain-text")?;
+    let newest = take_and_copy_snapshot(&lab)?;
+    let copy = fs::read(store.object_path(&format!("etcd/a1/{newest}.age")))?;
     ensure!(!String::from_utf8_lossy(&copy).contains("a-value-in-plain-text"));
     lab.power_off("a1")?;
     drop(lost);
 
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let log = terraform.log_everything();
-    terraform.write(
+    terraform.write_file(
         "restore.tf",
         include_str!("../../../examples/data-sources/etcd_snapshots/data-source.tf"),
     )?;
-    let configuration = Configuration::new(&lab, &NEW, CHOSEN)?.provider("s3", format!("{{ {} }}", store.arguments));
-    terraform.configure(&configuration.cluster("restore", "local.restore").render())?;
+    let configuration = Configuration::new(&lab, &NEW_HOSTS, TESTED_ETCD_VERSION)?
+        .with_provider("s3", format!("{{ {} }}", store.endpoint_arguments));
+    terraform.write_config_and_init(&configuration.with_cluster("restore", "local.restore").render())?;
     terraform.set_environment("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1");
-    fails_with(&terraform, &RESTORE, "no access key is set")?;
+    assert_apply_fails_with(&terraform, &RESTORE_OPTION, "no access key is set")?;
     terraform.set_environment("AWS_ACCESS_KEY_ID", "store-id");
-    terraform.set_environment("AWS_SECRET_ACCESS_KEY", KEY);
-    fails_with(&terraform, &RESTORE, "ETCD_AGE_IDENTITY")?;
-    terraform.set_environment("ETCD_AGE_IDENTITY", &age_key()?.0);
-    fails_with(&terraform, &RESTORE, "encrypted for different keys")?;
+    terraform.set_environment("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY);
+    assert_apply_fails_with(&terraform, &RESTORE_OPTION, "ETCD_AGE_IDENTITY")?;
+    terraform.set_environment("ETCD_AGE_IDENTITY", &generate_age_key()?.0);
+    assert_apply_fails_with(&terraform, &RESTORE_OPTION, "encrypted for different keys")?;
     terraform.set_environment("ETCD_AGE_IDENTITY", &identity);
     for (fault, words) in [
         ("flips", "damaged"),
@@ -96,32 +97,34 @@ fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()
         ("floods", "too long"),
         ("hangs", "too slowly"),
     ] {
-        store.fault(fault)?;
-        fails_with(&terraform, &RESTORE, words)?;
+        store.set_fault(fault)?;
+        assert_apply_fails_with(&terraform, &RESTORE_OPTION, words)?;
     }
     assert_eq!(leftovers(&lab, "b1")?, "");
-    store.fault("cuts-once")?;
-    terraform.run(&["apply", "-auto-approve", RESTORE[0]])?.ok()?;
-    let cluster = one_cluster(&lab, &NEW)?;
+    store.set_fault("cuts-once")?;
+    terraform.run(&["apply", "-auto-approve", RESTORE_OPTION[0]])?.ok()?;
+    let cluster = assert_one_cluster(&lab, &NEW_HOSTS)?;
     // Later runs don't need the variable.
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    assert_eq!(one_cluster(&lab, &NEW)?, cluster);
-    ensure!(ctl(&lab, "c1", "get last")?.contains("a-value-in-plain-text"));
-    keeps_secrets(&terraform, &log)
+    terraform.assert_empty_plan()?;
+    assert_eq!(assert_one_cluster(&lab, &NEW_HOSTS)?, cluster);
+    ensure!(run_etcdctl(&lab, "c1", "get last")?.contains("a-value-in-plain-text"));
+    assert_no_secret_leaked(&terraform, &log)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
-    const AGAIN: [&str; 1] = ["-var=round=2"];
-    let lab = Builder::standard(&prefix("to-bucket")).only(&["a1"]).up()?;
-    let store = Store::start(&lab)?;
-    let (identity, recipient) = age_key()?;
+    const SECOND_ROUND_OPTION: [&str; 1] = ["-var=round=2"];
+    let lab = LabSpec::standard(&lab_prefix("to-bucket"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let store = S3Server::start(&lab)?;
+    let (identity, recipient) = generate_age_key()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let (log, temporary) = (terraform.log_everything(), tempfile::tempdir()?);
     terraform.set_environment("TMPDIR", &temporary.path().display().to_string());
-    terraform.set_environment("AWS_METADATA_ENDPOINT", &format!("http://{}", store.metadata));
+    terraform.set_environment("AWS_METADATA_ENDPOINT", &format!("http://{}", store.metadata_address));
     let blocks = format!(
         r#"variable "round" {{ default = 1 }}
         resource "etcd_snapshot" "daily" {{
@@ -155,20 +158,24 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
         }}
         "#
     );
-    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.provider("s3", format!("{{ {} }}", store.arguments));
-    terraform.configure(&(configuration.render() + &blocks))?;
-    store.fault("wants-token")?;
+    let configuration = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+        .with_provider("s3", format!("{{ {} }}", store.endpoint_arguments));
+    terraform.write_config_and_init(&(configuration.render() + &blocks))?;
+    store.set_fault("wants-token")?;
     terraform.apply()?;
     terraform
         .run(&["apply", "-auto-approve", "-replace=etcd_snapshot.one"])?
         .ok()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // The program age reads it.
-    terraform.write("age.key", &identity)?;
-    let (age, one) = (unpacked::folder("age")?.join("usr/bin/age"), store.file("one.db.age"));
+    terraform.write_file("age.key", &identity)?;
+    let (age, one) = (
+        unpacked_packages::package_dir("age")?.join("usr/bin/age"),
+        store.object_path("one.db.age"),
+    );
     let sum = terraform
-        .shell(&format!(
+        .run_shell(&format!(
             "{} -d -i age.key {} | sha256sum",
             age.display(),
             one.display()
@@ -183,24 +190,24 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     let cluster = terraform.attributes("etcd_cluster.main")?;
     let founded = cluster["founded_empty_at"].as_str().unwrap_or_default();
     let old = &format!("main-{}-r1.db", founded.replace(['-', ':'], ""));
-    fs::write(store.file(old), "old")?;
-    fs::write(store.file("daily").join(old), "old")?;
+    fs::write(store.object_path(old), "old")?;
+    fs::write(store.object_path("daily").join(old), "old")?;
     terraform
         .run(&["apply", "-auto-approve", "-invoke=action.etcd_snapshot.now"])?
         .ok()?;
-    let before = store.names("daily");
-    ensure!(store.names("").len() == 2 && !store.file(old).exists() && before.len() == 2);
+    let before = store.snapshot_names("daily");
+    ensure!(store.snapshot_names("").len() == 2 && !store.object_path(old).exists() && before.len() == 2);
     // It spares the last snapshot of a resource.
     terraform
         .run(&["apply", "-auto-approve", "-invoke=action.etcd_snapshot.beside"])?
         .ok()?;
-    assert_eq!(store.names("daily")[0], before[1]);
-    let before = store.names("daily");
+    assert_eq!(store.snapshot_names("daily")[0], before[1]);
+    let before = store.snapshot_names("daily");
 
-    store.fault("swallows")?;
-    fails_with(&terraform, &AGAIN, "did not store all of it")?;
+    store.set_fault("swallows")?;
+    assert_apply_fails_with(&terraform, &SECOND_ROUND_OPTION, "did not store all of it")?;
     // From here on, an upload has two parts.
-    fill(&lab, 9)?;
+    fill_database(&lab, 9)?;
     for (fault, words) in [
         ("denies", "403 Forbidden: AccessDenied"),
         ("full", "QuotaExceeded"),
@@ -208,38 +215,43 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
         ("cuts", "the request to"),
         ("swallows", "can't be written"),
     ] {
-        store.fault(fault)?;
-        fails_with(&terraform, &AGAIN, words)?;
-        assert_eq!(store.names("daily"), before, "{fault}");
+        store.set_fault(fault)?;
+        assert_apply_fails_with(&terraform, &SECOND_ROUND_OPTION, words)?;
+        assert_eq!(store.snapshot_names("daily"), before, "{fault}");
     }
-    store.fault("denies")?;
+    store.set_fault("denies")?;
     ensure!(terraform.apply()?.contains("The snapshot was not checked"));
-    store.fault("")?;
+    store.set_fault("")?;
     terraform.set_environment("AWS_CHECKSUM_ALGORITHM", "sha256");
-    terraform.run(&["apply", "-auto-approve", AGAIN[0]])?.ok()?;
+    terraform
+        .run(&["apply", "-auto-approve", SECOND_ROUND_OPTION[0]])?
+        .ok()?;
     let daily = terraform.attributes("etcd_snapshot.daily")?;
     let name = daily["file"]
         .as_str()
         .and_then(|file| file.strip_prefix("s3://backups/daily/"));
-    assert_eq!(store.names("daily"), [name.context("another folder")?]);
-    keeps_secrets(&terraform, &log)?;
+    assert_eq!(store.snapshot_names("daily"), [name.context("another folder")?]);
+    assert_no_secret_leaked(&terraform, &log)?;
     terraform.destroy()?;
     ensure!(!one.exists());
 
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &configuration
-            .cluster("restore", format!("{{ snapshot_file = {} }}", daily["file"]))
+            .with_cluster("restore", format!("{{ snapshot_file = {} }}", daily["file"]))
             .render(),
     )?;
-    store.fault("flips")?;
-    fails_with(&terraform, &[], "its checksum is")?;
-    store.fault("")?;
+    store.set_fault("flips")?;
+    assert_apply_fails_with(&terraform, &[], "its checksum is")?;
+    store.set_fault("")?;
     terraform.apply()?;
     assert_eq!(
         terraform.attributes("etcd_cluster.main")?["restored"]["sha256"],
         daily["sha256"]
     );
-    ensure!(ctl(&lab, "a1", "get --keys-only large/8")?.contains("large/8"));
-    terraform.shell("! ls \"$TMPDIR\" | grep etcd-snapshot")?.ok().map(drop)
+    ensure!(run_etcdctl(&lab, "a1", "get --keys-only large/8")?.contains("large/8"));
+    terraform
+        .run_shell("! ls \"$TMPDIR\" | grep etcd-snapshot")?
+        .ok()
+        .map(drop)
 }

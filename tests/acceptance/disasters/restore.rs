@@ -5,31 +5,36 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 
-use crate::disasters::snapshots::{HOSTS, resource};
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::{CHOSEN, WITH_BUMP};
-use crate::harness::extent::Extent;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster, started, status};
+use crate::disasters::snapshots::{HOSTS, snapshot_hcl};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::{TESTED_ETCD_VERSION, VERSION_WITH_BUMP_REVISION};
+use crate::harness::extent::TestExtent;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::{
+    assert_one_cluster, eventually, member_list, member_start_times, member_status, run_etcdctl,
+};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 use crate::scripts::flows::{RESTORE, Recording};
-use crate::security::access::{ACCESS, equip, is_on};
+use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, install_writer_certificate};
 
-const OTHERS: [&str; 3] = ["a2", "b2", "c1"];
+const RESTORE_HOSTS: [&str; 3] = ["a2", "b2", "c1"];
 
 /// `restore` of this file.
-pub(crate) fn restore(file: &Path, more: &str) -> String {
-    format!("{{ snapshot_file = {}{more} }}", quoted(&file.display().to_string()))
+pub(crate) fn restore_hcl(file: &Path, more: &str) -> String {
+    format!(
+        "{{ snapshot_file = {}{more} }}",
+        hcl_string(&file.display().to_string())
+    )
 }
 
 /// The numbers of the keys that a writer wrote, as the member on this host has them at a revision, or now.
-fn keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet<String>> {
+fn written_keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet<String>> {
     let at = revision.map_or(String::new(), |revision| format!(" --rev={revision}"));
-    let text = ctl(lab, host, &format!("get --prefix --keys-only{at} written/"))?;
+    let text = run_etcdctl(lab, host, &format!("get --prefix --keys-only{at} written/"))?;
     Ok(text
         .lines()
         .filter(|line| !line.is_empty())
@@ -38,52 +43,54 @@ fn keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet<String>
 }
 
 /// Founds a cluster on these hosts, and takes a snapshot while a client writes. Returns the snapshot, its revision, the keys at that revision, and
-/// the cluster's ID. `more`: further configuration, such as [`ACCESS`].
-pub(crate) fn with_snapshot(
+/// the cluster's ID. `more`: further configuration, such as [`ACCESS_CONTROL_HCL`].
+pub(crate) fn bootstrap_and_snapshot(
     lab: &Lab,
     terraform: &Terraform<'_>,
     etcd: &str,
     more: &str,
 ) -> Result<(PathBuf, u64, BTreeSet<String>, u64)> {
-    let path = terraform.work().join("main.db");
+    let path = terraform.work_dir().join("main.db");
     let configuration = Configuration::new(lab, &HOSTS, etcd)?.render() + more;
-    terraform.configure(&configuration)?;
+    terraform.write_config_and_init(&configuration)?;
     terraform.apply()?;
-    if more == ACCESS {
-        equip(lab, terraform, &HOSTS)?;
+    if more == ACCESS_CONTROL_HCL {
+        install_writer_certificate(lab, terraform, &HOSTS)?;
     }
     let writer = Writer::start(lab, &HOSTS)?;
-    let arguments = format!("path = {}", quoted(&path.display().to_string()));
-    terraform.write("main.tf", &(configuration + &resource(&arguments)))?;
+    let arguments = format!("path = {}", hcl_string(&path.display().to_string()));
+    terraform.write_file("main.tf", &(configuration + &snapshot_hcl(&arguments)))?;
     terraform.apply()?;
     let taken = terraform.attributes("etcd_snapshot.main")?;
     let revision = taken["revision"].as_u64().context("no revision")?;
-    let before = keys(lab, "a1", Some(revision))?;
-    let after = writer.acknowledged();
-    eventually("more is written after it", || Ok(writer.acknowledged() > after + 10))?;
-    writer.stop()?.nothing_lost()?;
+    let before = written_keys(lab, "a1", Some(revision))?;
+    let after = writer.acknowledged_count();
+    eventually("more is written after it", || {
+        Ok(writer.acknowledged_count() > after + 10)
+    })?;
+    writer.stop()?.assert_nothing_lost()?;
     ensure!(before.len() > 10, "hardly anything was written: {}", before.len());
     ensure!(
-        keys(lab, "a1", None)?.len() > before.len(),
+        written_keys(lab, "a1", None)?.len() > before.len(),
         "nothing was written after it"
     );
-    Ok((path, revision, before, status(lab, "a1")?.cluster_id))
+    Ok((path, revision, before, member_status(lab, "a1")?.cluster_id))
 }
 
 /// With `access` control is on in the snapshot.
-fn comes_back_elsewhere(
+fn check_restore_on_other_servers(
     test: &str,
     terraform: &str,
     etcd: &str,
     bump: Option<u64>,
     access: bool,
-    extent: Extent,
+    extent: TestExtent,
 ) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).up()?;
-    lab.wan_everywhere(Delay::ms(10.0))?;
+    let lab = LabSpec::standard(&lab_prefix(test)).start()?;
+    lab.set_all_link_delays(Delay::ms(10.0))?;
     let first = Terraform::new(&lab, terraform)?;
-    let also = if access { ACCESS } else { "" };
-    let (file, revision, before, old) = with_snapshot(&lab, &first, etcd, also)?;
+    let also = if access { ACCESS_CONTROL_HCL } else { "" };
+    let (file, revision, before, old) = bootstrap_and_snapshot(&lab, &first, etcd, also)?;
     // All of its servers are destroyed; a1 is only switched off, and comes back to life later.
     lab.power_off("a1")?;
     lab.power_off("b1")?;
@@ -93,19 +100,20 @@ fn comes_back_elsewhere(
     let mut second = Terraform::new(&lab, terraform)?;
     let recording = Recording::start(&mut second)?;
     let more = bump.map_or(String::new(), |bump| format!(", bump_revision = {bump}"));
-    let configuration = Configuration::new(&lab, &OTHERS, etcd)?.cluster("restore", restore(&file, &more));
-    second.configure(&(configuration.render() + also))?;
+    let configuration =
+        Configuration::new(&lab, &RESTORE_HOSTS, etcd)?.with_cluster("restore", restore_hcl(&file, &more));
+    second.write_config_and_init(&(configuration.render() + also))?;
     let plan = second.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(
         plan.contains(&format!("revision = {revision}")),
         "the plan does not say what it is: {plan}"
     );
     second.apply()?;
-    let new = one_cluster(&lab, &OTHERS)?;
+    let new = assert_one_cluster(&lab, &RESTORE_HOSTS)?;
     ensure!(new != old, "it has the old one's ID");
-    for host in OTHERS {
+    for host in RESTORE_HOSTS {
         ensure!(
-            keys(&lab, host, None)? == before,
+            written_keys(&lab, host, None)? == before,
             "{host} does not hold what the snapshot holds"
         );
         let left = lab.exec(
@@ -119,18 +127,18 @@ fn comes_back_elsewhere(
         );
     }
     let ids: BTreeSet<u64> = member_list(&lab, "a2")?.iter().map(|member| member.id).collect();
-    for host in OTHERS {
+    for host in RESTORE_HOSTS {
         let state = second.attributes(&format!("etcd_member.this[{host:?}]"))?;
         let id = u64::from_str_radix(state["member_id"].as_str().context("no ID")?, 16)?;
         ensure!(ids.contains(&id), "the state has {id:x}");
     }
-    second.nothing_to_do()?;
+    second.assert_empty_plan()?;
     if access {
-        equip(&lab, &second, &OTHERS)?;
-        is_on(&lab, &second, "b2", etcd)?;
+        install_writer_certificate(&lab, &second, &RESTORE_HOSTS)?;
+        assert_access_control_works(&lab, &second, "b2", etcd)?;
     }
     if let Some(bump) = bump {
-        let text = ctl(&lab, "a2", "endpoint status -w json")?;
+        let text = run_etcdctl(&lab, "a2", "endpoint status -w json")?;
         let value: serde_json::Value = serde_json::from_str(&text)?;
         let now = value[0]["Status"]["header"]["revision"]
             .as_u64()
@@ -139,42 +147,51 @@ fn comes_back_elsewhere(
             now >= revision + bump,
             "the revision is {now}, of {revision} and {bump}"
         );
-        ensure!(keys(&lab, "a2", Some(revision)).is_err(), "a watcher would not notice");
+        ensure!(
+            written_keys(&lab, "a2", Some(revision)).is_err(),
+            "a watcher would not notice"
+        );
     }
 
-    if extent == Extent::Full {
+    if extent == TestExtent::Full {
         // An old member that comes back to life stays what it was: alone, without a quorum.
         lab.power_on("a1")?;
         eventually("the old member runs", || Ok(lab.exec("a1", "pgrep -x etcd")?.success()))?;
-        let writer = Writer::start(&lab, &OTHERS)?;
-        let begun = writer.acknowledged();
+        let writer = Writer::start(&lab, &RESTORE_HOSTS)?;
+        let begun = writer.acknowledged_count();
         eventually("the new cluster goes on beside it", || {
-            Ok(writer.acknowledged() > begun + 200)
+            Ok(writer.acknowledged_count() > begun + 200)
         })?;
-        writer.stop()?.nothing_lost()?;
-        ensure!(one_cluster(&lab, &OTHERS)? == new, "another cluster");
+        writer.stop()?.assert_nothing_lost()?;
+        ensure!(assert_one_cluster(&lab, &RESTORE_HOSTS)? == new, "another cluster");
         ensure!(member_list(&lab, "a2")?.len() == 3, "{:?}", member_list(&lab, "a2")?);
-        ensure!(ctl(&lab, "a1", "put old 1").is_err(), "the old member takes writes");
+        ensure!(
+            run_etcdctl(&lab, "a1", "put old 1").is_err(),
+            "the old member takes writes"
+        );
     }
 
     // After founding, the snapshot file is no longer needed.
     fs::remove_file(&file)?;
-    second.nothing_to_do()?;
+    second.assert_empty_plan()?;
     // And members are changed as ever.
-    let mut configuration = Configuration::new(&lab, &OTHERS, etcd)?;
+    let mut configuration = Configuration::new(&lab, &RESTORE_HOSTS, etcd)?;
     if access {
-        configuration = configuration.member("config", "{ \"snapshot-count\" = \"20000\" }");
+        configuration = configuration.with_member("config", "{ \"snapshot-count\" = \"20000\" }");
     }
-    let before = started(&lab, &OTHERS)?;
-    second.write("main.tf", &(configuration.render() + also))?;
+    let before = member_start_times(&lab, &RESTORE_HOSTS)?;
+    second.write_file("main.tf", &(configuration.render() + also))?;
     second.apply()?;
-    ensure!((started(&lab, &OTHERS)? != before) == access, "{before:?}");
-    ensure!(one_cluster(&lab, &OTHERS)? == new, "another cluster");
+    ensure!(
+        (member_start_times(&lab, &RESTORE_HOSTS)? != before) == access,
+        "{before:?}"
+    );
+    ensure!(assert_one_cluster(&lab, &RESTORE_HOSTS)? == new, "another cluster");
     if access {
-        is_on(&lab, &second, "b2", etcd)?;
+        assert_access_control_works(&lab, &second, "b2", etcd)?;
     }
-    second.nothing_to_do()?;
-    if extent == Extent::Core {
+    second.assert_empty_plan()?;
+    if extent == TestExtent::Core {
         recording.compare(&lab, &[RESTORE])?;
     }
     Ok(())
@@ -182,27 +199,36 @@ fn comes_back_elsewhere(
 
 #[test]
 fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore", "1.11", WITH_BUMP, Some(1_000_000), false, Extent::Core)
+    check_restore_on_other_servers(
+        "restore",
+        "1.11",
+        VERSION_WITH_BUMP_REVISION,
+        Some(1_000_000),
+        false,
+        TestExtent::Core,
+    )
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true, Extent::Full)
+    check_restore_on_other_servers("restore-old", "1.15", "3.4.23", None, true, TestExtent::Full)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true, Extent::Full)
+    check_restore_on_other_servers("restore-new", "1.15", "3.7.3", None, true, TestExtent::Full)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
-    let lab = Builder::standard(&prefix("restore-bad")).only(&HOSTS).up()?;
+fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("restore-bad"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let (file, ..) = with_snapshot(&lab, &terraform, CHOSEN, "")?;
+    let (file, ..) = bootstrap_and_snapshot(&lab, &terraform, TESTED_ETCD_VERSION, "")?;
     let kept = lab.known_hosts_file().with_file_name("kept.db");
     fs::copy(&file, &kept)?;
     terraform.destroy()?;
@@ -210,7 +236,7 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
         .iter()
         .try_for_each(|host| lab.exec(host, "rm -rf /var/lib/etcd")?.ok().map(drop))?;
     let whole = fs::read(&kept)?;
-    let before = Fingerprint::take(&lab)?;
+    let before = HostFingerprints::take(&lab)?;
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     let bad = [
@@ -225,19 +251,26 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
         ("empty", Vec::new(), "is not a snapshot of etcd"),
     ];
     for (name, bytes, words) in bad {
-        let path = terraform.work().join(name);
+        let path = terraform.work_dir().join(name);
         fs::write(&path, bytes)?;
-        let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("restore", restore(&path, ""));
-        terraform.write("main.tf", &configuration.render())?;
+        let configuration =
+            Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("restore", restore_hcl(&path, ""));
+        terraform.write_file("main.tf", &configuration.render())?;
         let complaints = terraform.apply_errors()?;
-        crate::harness::diagnostic::ErrorDiagnostic::expect(&complaints, "etcd_cluster.main", "restore", &[words])?;
+        crate::harness::diagnostic::ErrorDiagnostic::assert_on_attribute(
+            &complaints,
+            "etcd_cluster.main",
+            "restore",
+            &[words],
+        )?;
     }
-    before.unchanged(&lab)?;
+    before.assert_unchanged(&lab)?;
     // One that goes bad between the plan and the apply.
-    let path = terraform.work().join("later");
+    let path = terraform.work_dir().join("later");
     fs::write(&path, &whole)?;
-    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("restore", restore(&path, ""));
-    terraform.write("main.tf", &configuration.render())?;
+    let configuration =
+        Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("restore", restore_hcl(&path, ""));
+    terraform.write_file("main.tf", &configuration.render())?;
     terraform
         .run(&["plan", "-input=false", "-no-color", "-out=saved.plan"])?
         .ok()?;
@@ -249,46 +282,50 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
         said.stdout,
         said.stderr
     );
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_plan_of_a_restore_names_the_lines_for_compaction() -> Result<()> {
-    let lab = Builder::standard(&prefix("restore-compaction")).only(&["a1"]).up()?;
+fn the_plan_of_a_restore_names_the_options_for_compaction() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("restore-compaction"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let (path, plain) = (
-        terraform.work().join("main.db"),
-        Configuration::new(&lab, &["a1"], CHOSEN)?,
+        terraform.work_dir().join("main.db"),
+        Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?,
     );
-    terraform.configure(&(plain.render() + &resource(&format!("path = {}", quoted(&path.display().to_string())))))?;
-    let bootstrapped = terraform.coded("apply", &[])?.ok()?;
+    terraform.write_config_and_init(
+        &(plain.render() + &snapshot_hcl(&format!("path = {}", hcl_string(&path.display().to_string())))),
+    )?;
+    let bootstrapped = terraform.run_with_codes("apply", &[])?.expect_success()?;
     ensure!(
-        !bootstrapped.warnings.contains("restored-without-compaction"),
+        !bootstrapped.warning_codes.contains("restored-without-compaction"),
         "{bootstrapped}"
     );
     terraform.destroy()?;
 
-    let restored = plain.cluster("restore", restore(&path, ""));
-    terraform.write("main.tf", &restored.render())?;
+    let restored = plain.with_cluster("restore", restore_hcl(&path, ""));
+    terraform.write_file("main.tf", &restored.render())?;
     let said = terraform
-        .coded("plan", &[])?
-        .warned("restored-without-compaction", &[])?;
+        .run_with_codes("plan", &[])?
+        .expect_warning("restored-without-compaction", &[])?;
     let lines: Vec<&str> = said
         .output
         .stdout
         .lines()
         .filter(|line| line.starts_with("  \"auto-compaction"))
         .collect();
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &restored
-            .member("config", format!("{{\n{}\n}}", lines.join("\n")))
+            .with_member("config", format!("{{\n{}\n}}", lines.join("\n")))
             .render(),
     )?;
-    let applied = terraform.coded("apply", &[])?.ok()?;
+    let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
     ensure!(
-        lines.len() == 2 && !applied.warnings.contains("restored-without-compaction"),
+        lines.len() == 2 && !applied.warning_codes.contains("restored-without-compaction"),
         "{applied}"
     );
     Ok(())

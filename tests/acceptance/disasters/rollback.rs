@@ -1,23 +1,23 @@
 //! A cluster goes back to a snapshot, and keeps its clients.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, on, one_cluster, started};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, member_start_times, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
-use crate::security::access::{ACCESS, equip, is_on};
-use crate::takeover::adoption::{by_id, imports};
+use crate::lab_prefix;
+use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, install_writer_certificate};
+use crate::takeover::adoption::{import_blocks, import_by_id};
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const BILLION: u64 = 1_000_000_000;
-const KEY: &str = "resource \"etcd_key\" \"motd\" {\n cluster = etcd_cluster.main\n key = \"motd\"\n value = \"hello\"\n depends_on = [etcd_member.this]\n}\n";
+const KEY_HCL: &str = "resource \"etcd_key\" \"motd\" {\n cluster = etcd_cluster.main\n key = \"motd\"\n value = \"hello\"\n depends_on = [etcd_member.this]\n}\n";
 
 /// `recovery` from `file`, with the consent to give up the cluster that the state has now.
-pub(crate) fn rollback(terraform: &Terraform<'_>, file: &str, lost: &[&str]) -> Result<String> {
+pub(crate) fn rollback_hcl(terraform: &Terraform<'_>, file: &str, lost: &[&str]) -> Result<String> {
     let token = terraform.attributes("etcd_cluster.main")?["token"].take();
     let token = token.as_str().context("no token")?;
     let consent =
@@ -28,33 +28,33 @@ pub(crate) fn rollback(terraform: &Terraform<'_>, file: &str, lost: &[&str]) -> 
 }
 
 /// Saves a snapshot from a1 next to the configuration.
-pub(crate) fn save(lab: &Lab, terraform: &Terraform<'_>, file: &str) -> Result<()> {
-    ctl(lab, "a1", "snapshot save /root/saved.db")?;
-    let text = on(lab, "a1", "base64 -w 0 /root/saved.db")?;
+pub(crate) fn save_snapshot(lab: &Lab, terraform: &Terraform<'_>, file: &str) -> Result<()> {
+    run_etcdctl(lab, "a1", "snapshot save /root/saved.db")?;
+    let text = run_on(lab, "a1", "base64 -w 0 /root/saved.db")?;
     let bytes = data_encoding::BASE64.decode(text.trim().as_bytes())?;
-    Ok(std::fs::write(terraform.work().join(file), bytes)?)
+    Ok(std::fs::write(terraform.work_dir().join(file), bytes)?)
 }
 
 fn revision(lab: &Lab, host: &str) -> Result<u64> {
-    let answer: Value = serde_json::from_str(&ctl(lab, host, "get none -w json")?)?;
+    let answer: Value = serde_json::from_str(&run_etcdctl(lab, host, "get none -w json")?)?;
     answer["header"]["revision"].as_u64().context("no revision")
 }
 
 /// The command of a client that has only the files from before the rollback.
-fn client(lab: &Lab, host: &str) -> Result<String> {
+fn old_client_command(lab: &Lab, host: &str) -> Result<String> {
     Ok(format!(
-        "/opt/etcd/{CHOSEN}/etcdctl --endpoints=https://{}:2379 --cacert=/etc/plain-client/ca.crt --cert=/etc/plain-client/client.crt \
+        "/opt/etcd/{TESTED_ETCD_VERSION}/etcdctl --endpoints=https://{}:2379 --cacert=/etc/plain-client/ca.crt --cert=/etc/plain-client/client.crt \
          --key=/etc/plain-client/client.key",
         lab.private_address(host)?
     ))
 }
 
-fn has_the_snapshots_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
+fn assert_has_snapshot_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
-        let value = on(
+        let value = run_on(
             lab,
             host,
-            &format!("{} get --print-value-only written/kept", client(lab, host)?),
+            &format!("{} get --print-value-only written/kept", old_client_command(lab, host)?),
         )?;
         ensure!(value.trim() == "one", "{host} has {value:?}");
     }
@@ -64,48 +64,52 @@ fn has_the_snapshots_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
 #[test]
 fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<()> {
     let (new, all) = (["a2", "b2"], ["a1", "a2", "b1", "b2", "c1"]);
-    let lab = Builder::standard(&prefix("rollback")).up()?;
+    let lab = LabSpec::standard(&lab_prefix("rollback")).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let of = |hosts: &[&str], recovery: &str| -> Result<String> {
-        let configuration = Configuration::new(&lab, hosts, CHOSEN)?.member("on_destroy", quoted("delete_data"));
-        Ok(configuration.cluster("recovery", recovery).render() + ACCESS + KEY)
+        let configuration =
+            Configuration::new(&lab, hosts, TESTED_ETCD_VERSION)?.with_member("on_destroy", hcl_string("delete_data"));
+        Ok(configuration.with_cluster("recovery", recovery).render() + ACCESS_CONTROL_HCL + KEY_HCL)
     };
-    terraform.configure(&of(&HOSTS, "null")?)?;
+    terraform.write_config_and_init(&of(&HOSTS, "null")?)?;
     terraform.apply()?;
-    equip(&lab, &terraform, &all)?;
-    ctl(&lab, "a1", "put written/kept one")?;
-    save(&lab, &terraform, "main-20260131T235959Z-r4.db")?;
-    ctl(&lab, "a1", "del written/kept")?;
-    let (old, before) = (one_cluster(&lab, &HOSTS)?, terraform.attributes("etcd_cluster.main")?);
+    install_writer_certificate(&lab, &terraform, &all)?;
+    run_etcdctl(&lab, "a1", "put written/kept one")?;
+    save_snapshot(&lab, &terraform, "main-20260131T235959Z-r4.db")?;
+    run_etcdctl(&lab, "a1", "del written/kept")?;
+    let (old, before) = (
+        assert_one_cluster(&lab, &HOSTS)?,
+        terraform.attributes("etcd_cluster.main")?,
+    );
     let old_revision = revision(&lab, "a1")?;
 
-    let first = rollback(&terraform, "main-20260131T235959Z-r4.db", &[])?;
-    terraform.write("main.tf", &of(&HOSTS, &first)?)?;
-    let applied = terraform.coded("apply", &[])?;
-    let applied = applied.warned(
+    let first = rollback_hcl(&terraform, "main-20260131T235959Z-r4.db", &[])?;
+    terraform.write_file("main.tf", &of(&HOSTS, &first)?)?;
+    let applied = terraform.run_with_codes("apply", &[])?;
+    let applied = applied.expect_warning(
         "rollback-planned",
         &["taken at 2026-01-31T23:59:59Z", "has the revision"],
     )?;
-    ensure!(!applied.text().contains("second cluster"), "{applied}");
-    has_the_snapshots_key(&lab, &HOSTS)?;
-    let second = one_cluster(&lab, &HOSTS)?;
+    ensure!(!applied.flat_text().contains("second cluster"), "{applied}");
+    assert_has_snapshot_key(&lab, &HOSTS)?;
+    let second = assert_one_cluster(&lab, &HOSTS)?;
     ensure!(second != old && revision(&lab, "a1")? >= old_revision + BILLION);
     // A watcher resumes after the last revision that it saw.
     let watch = format!(
         "timeout 60 {} watch --prefix written/ --rev={}",
-        client(&lab, "b1")?,
+        old_client_command(&lab, "b1")?,
         old_revision + 1
     );
     let watched = lab.exec("b1", &watch)?.stderr;
     ensure!(watched.contains("compacted"), "{watched}");
-    is_on(&lab, &terraform, "c1", CHOSEN)?;
+    assert_access_control_works(&lab, &terraform, "c1", TESTED_ETCD_VERSION)?;
     let after = terraform.attributes("etcd_cluster.main")?;
     for kept in ["certificate_authorities", "endpoints", "founded_empty_at"] {
         ensure!(after[kept] == before[kept], "{kept} has changed");
     }
     ensure!(after["token"] != before["token"] && after["restored"]["sha256"].is_string());
     for host in HOSTS {
-        on(
+        run_on(
             &lab,
             host,
             "test -f /var/lib/etcd/main/member.before-*/snap/db && test ! -e /var/lib/etcd-restore",
@@ -114,81 +118,91 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
 
     // The same configuration is inert now, and reads no file.
     std::fs::rename(
-        terraform.work().join("main-20260131T235959Z-r4.db"),
-        terraform.work().join("moved.db"),
+        terraform.work_dir().join("main-20260131T235959Z-r4.db"),
+        terraform.work_dir().join("moved.db"),
     )?;
     terraform
-        .coded("plan", &["-detailed-exitcode"])?
-        .warned("rollback-inert", &[])?;
+        .run_with_codes("plan", &["-detailed-exitcode"])?
+        .expect_warning("rollback-inert", &[])?;
 
     // No server is left that knows the raised revision.
     let raised = revision(&lab, "a1")? / BILLION * BILLION;
     lab.power_off_together(&HOSTS)?;
     terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
-    terraform.write("main.tf", &of(&new, &rollback(&terraform, "moved.db", &HOSTS)?)?)?;
+    terraform.write_file("main.tf", &of(&new, &rollback_hcl(&terraform, "moved.db", &HOSTS)?)?)?;
     terraform
-        .coded("apply", &[])?
-        .warned("recovery-leaves-quorum", &["a1, b1, c1"])?;
-    has_the_snapshots_key(&lab, &new)?;
-    ensure!(one_cluster(&lab, &new)? != second && revision(&lab, "a2")? >= raised + BILLION);
-    is_on(&lab, &terraform, "b2", CHOSEN)?;
-    terraform.nothing_to_do()
+        .run_with_codes("apply", &[])?
+        .expect_warning("recovery-leaves-quorum", &["a1, b1, c1"])?;
+    assert_has_snapshot_key(&lab, &new)?;
+    ensure!(assert_one_cluster(&lab, &new)? != second && revision(&lab, "a2")? >= raised + BILLION);
+    assert_access_control_works(&lab, &terraform, "b2", TESTED_ETCD_VERSION)?;
+    terraform.assert_empty_plan()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_never_runs_by_accident_or_into_a_known_failure() -> Result<()> {
     let hosts = HOSTS;
-    let lab = Builder::standard(&prefix("rb-refused")).only(&hosts).up()?;
+    let lab = LabSpec::standard(&lab_prefix("rb-refused"))
+        .only_hosts(&hosts)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let base = Configuration::new(&lab, &hosts, CHOSEN)?;
-    let with = |recovery: &str| terraform.write("main.tf", &base.clone().cluster("recovery", recovery).render());
-    terraform.configure(&base.render())?;
+    let base = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?;
+    let with =
+        |recovery: &str| terraform.write_file("main.tf", &base.clone().with_cluster("recovery", recovery).render());
+    terraform.write_config_and_init(&base.render())?;
     terraform.apply()?;
-    save(&lab, &terraform, "good.db")?;
-    let good = rollback(&terraform, "good.db", &[])?;
-    let since = started(&lab, &hosts)?;
+    save_snapshot(&lab, &terraform, "good.db")?;
+    let good = rollback_hcl(&terraform, "good.db", &[])?;
+    let since = member_start_times(&lab, &hosts)?;
     let refused = |code: &str, named: &[&str]| -> Result<()> {
-        terraform.coded("apply", &[])?.refused(code, named)?;
-        ensure!(started(&lab, &hosts)? == since, "a member was stopped for {code}");
+        terraform.run_with_codes("apply", &[])?.expect_refusal(code, named)?;
+        ensure!(
+            member_start_times(&lab, &hosts)? == since,
+            "a member was stopped for {code}"
+        );
         Ok(())
     };
     with("{ snapshot_file = \"good.db\", accept_data_loss = \"\" }")?;
     refused("rollback-loss-not-accepted", &["Roll back main to the snapshot"])?;
     with(&good.replace("\"good.db\"", "\"${timestamp()}.db\""))?;
     refused("rollback-unknown", &[])?;
-    terraform.write("bad.db", "nonsense")?;
+    terraform.write_file("bad.db", "nonsense")?;
     with(&good.replace("good.db", "bad.db"))?;
     refused("change-snapshot-unusable", &["bad.db"])?;
     with(&good)?;
-    on(
+    run_on(
         &lab,
         "b1",
         "mount --bind /var/lib/etcd/main/member/wal /var/lib/etcd/main/member/wal",
     )?;
     refused("recovery-disk-in-data", &["/var/lib/etcd/main/member/wal"])?;
-    on(&lab, "b1", "umount -l /var/lib/etcd/main/member/wal")?;
-    let tool = format!("/opt/etcd/{CHOSEN}/etcdutl");
-    on(&lab, "a1", &format!("mount --bind /dev/null {tool}"))?;
+    run_on(&lab, "b1", "umount -l /var/lib/etcd/main/member/wal")?;
+    let tool = format!("/opt/etcd/{TESTED_ETCD_VERSION}/etcdutl");
+    run_on(&lab, "a1", &format!("mount --bind /dev/null {tool}"))?;
     refused("recovery-snapshot-not-restored", &["etcdutl", "No member was stopped"])?;
-    on(&lab, "a1", &format!("umount {tool}"))?;
-    terraform.coded("apply", &[])?.warned("cluster-rolled-back", &[])?;
+    run_on(&lab, "a1", &format!("umount {tool}"))?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_warning("cluster-rolled-back", &[])?;
 
     // The state is lost, and the configuration still has the rollback.
-    ctl(&lab, "a1", "put later 1")?;
-    let cluster = one_cluster(&lab, &hosts)?;
-    terraform.forget()?;
-    terraform.write("imports.tf", &imports(&lab, "etcd_member.this", by_id)?)?;
-    terraform.coded("apply", &[])?.warned("rollback-inert", &[])?;
-    ensure!(one_cluster(&lab, &hosts)? == cluster && !ctl(&lab, "b1", "get later")?.is_empty());
-    terraform.nothing_to_do()
+    run_etcdctl(&lab, "a1", "put later 1")?;
+    let cluster = assert_one_cluster(&lab, &hosts)?;
+    terraform.delete_state()?;
+    terraform.write_file("imports.tf", &import_blocks(&lab, "etcd_member.this", import_by_id)?)?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_warning("rollback-inert", &[])?;
+    ensure!(assert_one_cluster(&lab, &hosts)? == cluster && !run_etcdctl(&lab, "b1", "get later")?.is_empty());
+    terraform.assert_empty_plan()
 }
 
 /// Kills the provider as soon as `moment` holds on `host`.
-fn kill_when(lab: &Lab, terraform: &Terraform<'_>, host: &str, moment: &str) -> Result<()> {
-    let mut running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+fn kill_provider_when(lab: &Lab, terraform: &Terraform<'_>, host: &str, moment: &str) -> Result<()> {
+    let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     let wait = format!("timeout 120 sh -c 'until {moment}; do sleep 0.01; done'");
-    let reached = on(lab, host, &wait);
+    let reached = run_on(lab, host, &wait);
     running.kill_provider().ok();
     let output = running.wait()?;
     reached.with_context(|| output.stdout + &output.stderr).map(drop)
@@ -197,54 +211,54 @@ fn kill_when(lab: &Lab, terraform: &Terraform<'_>, host: &str, moment: &str) -> 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
-    let lab = Builder::standard(&prefix("rb-killed")).up()?;
+    let lab = LabSpec::standard(&lab_prefix("rb-killed")).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let of = |hosts: &[&str], recovery: &str| -> Result<String> {
-        Ok(Configuration::new(&lab, hosts, CHOSEN)?
-            .cluster("recovery", recovery)
+        Ok(Configuration::new(&lab, hosts, TESTED_ETCD_VERSION)?
+            .with_cluster("recovery", recovery)
             .render())
     };
-    terraform.configure(&of(&HOSTS, "null")?)?;
+    terraform.write_config_and_init(&of(&HOSTS, "null")?)?;
     terraform.apply()?;
-    ctl(&lab, "a1", "put kept one")?;
-    save(&lab, &terraform, "one.db")?;
-    ctl(&lab, "a1", "put kept two")?;
-    save(&lab, &terraform, "two.db")?;
+    run_etcdctl(&lab, "a1", "put kept one")?;
+    save_snapshot(&lab, &terraform, "one.db")?;
+    run_etcdctl(&lab, "a1", "put kept two")?;
+    save_snapshot(&lab, &terraform, "two.db")?;
     let is_whole = |terraform: &Terraform<'_>, hosts: &[&str], least: u64| -> Result<()> {
         terraform.apply()?;
         ensure!(revision(&lab, hosts[0])? >= least);
-        one_cluster(&lab, hosts)?;
-        ensure!(ctl(&lab, hosts[1], "get --print-value-only kept")?.trim() == "one");
-        terraform.nothing_to_do()
+        assert_one_cluster(&lab, hosts)?;
+        ensure!(run_etcdctl(&lab, hosts[1], "get --print-value-only kept")?.trim() == "one");
+        terraform.assert_empty_plan()
     };
-    let (old, recovery) = (revision(&lab, "a1")?, rollback(&terraform, "one.db", &[])?);
-    terraform.write("main.tf", &of(&HOSTS, &recovery)?)?;
+    let (old, recovery) = (revision(&lab, "a1")?, rollback_hcl(&terraform, "one.db", &[])?);
+    terraform.write_file("main.tf", &of(&HOSTS, &recovery)?)?;
     for moment in [
         "test -e /var/lib/etcd-restore/main",
         "test -e /var/lib/etcd/main/restoring/member/restored",
         "test -e /etc/etcd/main/rollback",
         "test -e /var/lib/etcd/main/member/restored",
     ] {
-        kill_when(&lab, &terraform, "a1", moment)?;
+        kill_provider_when(&lab, &terraform, "a1", moment)?;
     }
-    terraform.write("main.tf", &of(&HOSTS, &recovery.replace("one.db", "two.db"))?)?;
+    terraform.write_file("main.tf", &of(&HOSTS, &recovery.replace("one.db", "two.db"))?)?;
     terraform
-        .coded("apply", &[])?
-        .refused("recovery-other-snapshot", &["SHA-256"])?;
-    terraform.write("main.tf", &of(&HOSTS, &recovery)?)?;
-    kill_when(&lab, &terraform, "b1", "test -e /etc/etcd/main/joining.yaml")?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("recovery-other-snapshot", &["SHA-256"])?;
+    terraform.write_file("main.tf", &of(&HOSTS, &recovery)?)?;
+    kill_provider_when(&lab, &terraform, "b1", "test -e /etc/etcd/main/joining.yaml")?;
     is_whole(&terraform, &HOSTS, old + BILLION)?;
 
     let new = ["a2", "b2"];
     lab.power_off_together(&HOSTS)?;
     terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
-    terraform.write("main.tf", &of(&new, &rollback(&terraform, "one.db", &HOSTS)?)?)?;
+    terraform.write_file("main.tf", &of(&new, &rollback_hcl(&terraform, "one.db", &HOSTS)?)?)?;
     for moment in [
         "test -e /etc/etcd/main/rollback",
         "test -e /etc/etcd/main/founding-permit",
         "test -e /var/lib/etcd/main/member",
     ] {
-        kill_when(&lab, &terraform, "a2", moment)?;
+        kill_provider_when(&lab, &terraform, "a2", moment)?;
     }
     is_whole(&terraform, &new, 2 * BILLION)
 }

@@ -4,34 +4,36 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab, private_key_file};
+use etcd_lab::{Lab, LabSpec, private_key_file};
 use serde_json::Value;
 
-use crate::disasters::restore::restore;
+use crate::disasters::restore::restore_hcl;
 use crate::disasters::snapshots::HOSTS;
-use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::configuration::{Configuration, STATUS_HCL};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::WITH_BUMP;
-use crate::harness::outside::{Listed, ctl, eventually, leftovers, member_list, on, one_cluster};
+use crate::harness::etcd_version::VERSION_WITH_BUMP_REVISION;
+use crate::harness::observe::{
+    ListedMember, assert_one_cluster, eventually, leftovers, member_list, run_etcdctl, run_on,
+};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const FOLDER: &str = "/var/lib/etcd-snapshots/main";
-const TAKE: &str = "systemctl start etcd-snapshot@main.service";
+const SNAPSHOT_DIR: &str = "/var/lib/etcd-snapshots/main";
+const TAKE_SNAPSHOT_COMMAND: &str = "systemctl start etcd-snapshot@main.service";
 
 fn configuration(lab: &Lab, hosts: &[&str], etcd: &str, snapshots: &str) -> Result<Configuration> {
-    Ok(Configuration::new(lab, hosts, etcd)?.member("snapshots", snapshots))
+    Ok(Configuration::new(lab, hosts, etcd)?.with_member("snapshots", snapshots))
 }
 
 /// The snapshots on a host, the oldest first.
-fn files(lab: &Lab, host: &str) -> Result<Vec<String>> {
-    let text = on(lab, host, &format!("ls -1 {FOLDER}"))?;
+fn snapshot_files(lab: &Lab, host: &str) -> Result<Vec<String>> {
+    let text = run_on(lab, host, &format!("ls -1 {SNAPSHOT_DIR}"))?;
     Ok(text.lines().map(str::to_owned).collect())
 }
 
 /// The revision of the member on this host.
 fn revision(lab: &Lab, host: &str) -> Result<u64> {
-    let text = ctl(lab, host, "endpoint status -w json")?;
+    let text = run_etcdctl(lab, host, "endpoint status -w json")?;
     let status: Value = serde_json::from_str(&text)?;
     status[0]["Status"]["header"]["revision"]
         .as_u64()
@@ -39,20 +41,20 @@ fn revision(lab: &Lab, host: &str) -> Result<u64> {
 }
 
 /// Writes a key and has the host take a snapshot in another second than the one before; its name.
-fn take(lab: &Lab, host: &str, reader: &str) -> Result<String> {
+fn write_and_take_snapshot(lab: &Lab, host: &str, reader: &str) -> Result<String> {
     let now = revision(lab, host)? + 1;
-    ctl(lab, host, &format!("put key/{now} {now}"))?;
-    on(
+    run_etcdctl(lab, host, &format!("put key/{now} {now}"))?;
+    run_on(
         lab,
         host,
-        &format!("was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done; {TAKE}"),
+        &format!("was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done; {TAKE_SNAPSHOT_COMMAND}"),
     )?;
-    let newest = files(lab, host)?.pop().context("there is none")?;
+    let newest = snapshot_files(lab, host)?.pop().context("there is none")?;
     ensure!(newest.ends_with(&format!("-r{now}.db")), "{newest} at revision {now}");
-    let said = on(
+    let said = run_on(
         lab,
         host,
-        &format!("ETCDCTL_API=3 {reader} snapshot status {FOLDER}/{newest} -w json 2>/dev/null"),
+        &format!("ETCDCTL_API=3 {reader} snapshot status {SNAPSHOT_DIR}/{newest} -w json 2>/dev/null"),
     )?;
     let said: Value = serde_json::from_str(&said)?;
     ensure!(said["revision"] == now, "{newest}: {said}");
@@ -60,25 +62,25 @@ fn take(lab: &Lab, host: &str, reader: &str) -> Result<String> {
 }
 
 /// Has the host try, and wants it to refuse in these words and to leave the snapshots as they are.
-fn refused(lab: &Lab, host: &str, words: &str) -> Result<()> {
-    let before = files(lab, host)?;
-    ensure!(!lab.exec(host, TAKE)?.success(), "{host} took one");
-    let status = on(
+fn assert_snapshot_refused(lab: &Lab, host: &str, words: &str) -> Result<()> {
+    let before = snapshot_files(lab, host)?;
+    ensure!(!lab.exec(host, TAKE_SNAPSHOT_COMMAND)?.success(), "{host} took one");
+    let status = run_on(
         lab,
         host,
         "systemctl show -p ExecMainStatus --value etcd-snapshot@main.service",
     )?;
-    let said = on(lab, host, "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
+    let said = run_on(lab, host, "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
     ensure!(status.trim() == "75" && said.contains(words), "{host}: {status}{said}");
     ensure!(
-        on(lab, host, &format!("ls -A1 {FOLDER}"))?.lines().eq(before),
+        run_on(lab, host, &format!("ls -A1 {SNAPSHOT_DIR}"))?.lines().eq(before),
         "{host} changed its snapshots"
     );
     Ok(())
 }
 
-fn waits(lab: &Lab, host: &str) -> Result<()> {
-    let said = on(
+fn assert_timer_is_waiting(lab: &Lab, host: &str) -> Result<()> {
+    let said = run_on(
         lab,
         host,
         "systemctl show -p ActiveState -p SubState -p UnitFileState -p NextElapseUSecRealtime etcd-snapshot@main.timer",
@@ -92,26 +94,28 @@ fn waits(lab: &Lab, host: &str) -> Result<()> {
     Ok(())
 }
 
-fn processes(lab: &Lab) -> Result<Vec<String>> {
+fn member_processes(lab: &Lab) -> Result<Vec<String>> {
     HOSTS
         .iter()
-        .map(|host| on(lab, host, "systemctl show -p MainPID etcd-main"))
+        .map(|host| run_on(lab, host, "systemctl show -p MainPID etcd-main"))
         .collect()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
-    const READER: &str = "/opt/etcd/3.6.16/etcdutl";
-    let lab = Builder::standard(&prefix("scheduled")).only(&HOSTS).up()?;
+fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
+    const ETCDUTL_BINARY: &str = "/opt/etcd/3.6.16/etcdutl";
+    let lab = LabSpec::standard(&lab_prefix("scheduled")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = |snapshots: &str| Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, WITH_BUMP, snapshots)?.render());
+    let wanted = |snapshots: &str| {
+        Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, VERSION_WITH_BUMP_REVISION, snapshots)?.render())
+    };
     // A fault that only the server's systemd can find is reported before the member is installed.
-    terraform.configure(&wanted("{ schedule = \"*-02-30\" }")?)?;
+    terraform.write_config_and_init(&wanted("{ schedule = \"*-02-30\" }")?)?;
     let complaints = terraform.apply_errors()?;
     for host in HOSTS {
         let address = format!("etcd_member.this[{host:?}]");
-        ErrorDiagnostic::expect(
+        ErrorDiagnostic::assert_on_attribute(
             &complaints,
             &address,
             "snapshots",
@@ -121,38 +125,44 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
         ensure!(there.stdout.is_empty(), "{host}: {}", there.stdout);
     }
 
-    terraform.write("main.tf", &wanted("{ schedule = \"yearly\", keep = 2 }")?)?;
+    terraform.write_file("main.tf", &wanted("{ schedule = \"yearly\", keep = 2 }")?)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    HOSTS.iter().try_for_each(|host| waits(&lab, host))?;
-    let took: Vec<String> = (0..3).map(|_| take(&lab, "a1", READER)).collect::<Result<_>>()?;
-    ensure!(files(&lab, "a1")? == took[1..], "{:?} of {took:?}", files(&lab, "a1")?);
-    let modes = on(&lab, "a1", &format!("stat -c '%a %u' {FOLDER} {FOLDER}/*"))?;
+    terraform.assert_empty_plan()?;
+    HOSTS.iter().try_for_each(|host| assert_timer_is_waiting(&lab, host))?;
+    let took: Vec<String> = (0..3)
+        .map(|_| write_and_take_snapshot(&lab, "a1", ETCDUTL_BINARY))
+        .collect::<Result<_>>()?;
+    ensure!(
+        snapshot_files(&lab, "a1")? == took[1..],
+        "{:?} of {took:?}",
+        snapshot_files(&lab, "a1")?
+    );
+    let modes = run_on(&lab, "a1", &format!("stat -c '%a %u' {SNAPSHOT_DIR} {SNAPSHOT_DIR}/*"))?;
     ensure!(modes.trim() == "700 0\n600 0\n600 0", "{modes}");
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // Another schedule is no reason for a restart.
-    let running = processes(&lab)?;
-    terraform.write("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
+    let running = member_processes(&lab)?;
+    terraform.write_file("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
     terraform.apply()?;
     for host in HOSTS {
-        waits(&lab, host)?;
-        let spec = on(&lab, host, "systemctl show -p TimersCalendar etcd-snapshot@main.timer")?;
+        assert_timer_is_waiting(&lab, host)?;
+        let spec = run_on(&lab, host, "systemctl show -p TimersCalendar etcd-snapshot@main.timer")?;
         ensure!(spec.contains("06-15 03:30"), "{host}: {spec}");
     }
     // Manual changes show as drift, and are repaired.
-    on(&lab, "b1", "systemctl disable --quiet --now etcd-snapshot@main.timer")?;
-    on(
+    run_on(&lab, "b1", "systemctl disable --quiet --now etcd-snapshot@main.timer")?;
+    run_on(
         &lab,
         "c1",
-        &format!("rm /etc/etcd/main/scheduled-snapshot; rmdir {FOLDER}"),
+        &format!("rm /etc/etcd/main/scheduled-snapshot; rmdir {SNAPSHOT_DIR}"),
     )?;
     let planned = terraform.run(&["plan", "-detailed-exitcode", "-input=false", "-no-color"])?;
     for words in [
         "\"snapshot timer\"",
         "\"stopped\"",
         "/etc/etcd/main/scheduled-snapshot\"",
-        &format!("{FOLDER}\""),
+        &format!("{SNAPSHOT_DIR}\""),
         "0 to add, 2 to change",
     ] {
         ensure!(
@@ -162,28 +172,30 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
         );
     }
     terraform.apply()?;
-    HOSTS.iter().try_for_each(|host| waits(&lab, host))?;
-    terraform.nothing_to_do()?;
-    ensure!(processes(&lab)? == running, "etcd was restarted");
+    HOSTS.iter().try_for_each(|host| assert_timer_is_waiting(&lab, host))?;
+    terraform.assert_empty_plan()?;
+    ensure!(member_processes(&lab)? == running, "etcd was restarted");
 
     // One without a leader may be behind, and one that is stopped has nothing to say.
-    on(&lab, "b1", "systemctl stop etcd-main")?;
-    on(&lab, "c1", "systemctl stop etcd-main")?;
-    refused(
+    run_on(&lab, "b1", "systemctl stop etcd-main")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main")?;
+    assert_snapshot_refused(
         &lab,
         "b1",
         "no snapshot was taken: the member does not run (etcd-main.service)",
     )?;
-    refused(&lab, "a1", "no snapshot was taken: ")?;
-    let said = on(&lab, "a1", "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
+    assert_snapshot_refused(&lab, "a1", "no snapshot was taken: ")?;
+    let said = run_on(&lab, "a1", "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
     ensure!(
         said.contains("knows no leader") || said.contains("no quorum confirms"),
         "{said}"
     );
-    on(&lab, "b1", "systemctl start etcd-main")?;
-    on(&lab, "c1", "systemctl start etcd-main")?;
-    eventually("all are one cluster again", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
-    terraform.write("status.tf", STATUS)?;
+    run_on(&lab, "b1", "systemctl start etcd-main")?;
+    run_on(&lab, "c1", "systemctl start etcd-main")?;
+    eventually("all are one cluster again", || {
+        Ok(assert_one_cluster(&lab, &HOSTS).is_ok())
+    })?;
+    terraform.write_file("status.tf", STATUS_HCL)?;
     terraform.apply()?;
     let outputs: Value = serde_json::from_str(&terraform.run(&["output", "-json"])?.ok()?)?;
     let problems = outputs["status"]["value"]["problems"]
@@ -200,35 +212,35 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     }
     let of_a1 = &outputs["status"]["value"]["members"]["a1"]["snapshots"];
     ensure!(
-        of_a1["newest"] == format!("{FOLDER}/{}", took[2]) && of_a1["count"] == 2,
+        of_a1["newest"] == format!("{SNAPSHOT_DIR}/{}", took[2]) && of_a1["count"] == 2,
         "{of_a1}"
     );
 
     // The last one, and what is written after it.
-    let newest = take(&lab, "c1", READER)?;
-    let before = ctl(&lab, "c1", "get --prefix --keys-only key/")?;
-    ctl(&lab, "c1", "put key/later 1")?;
+    let newest = write_and_take_snapshot(&lab, "c1", ETCDUTL_BINARY)?;
+    let before = run_etcdctl(&lab, "c1", "get --prefix --keys-only key/")?;
+    run_etcdctl(&lab, "c1", "put key/later 1")?;
     // Terraform's machine is lost, and all members' data.
     drop(terraform);
     for host in HOSTS {
-        on(
+        run_on(
             &lab,
             host,
             "systemctl kill -s KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main",
         )?;
     }
-    comes_back(&lab, &newest, &before, &wanted)?;
+    restore_by_guide(&lab, &newest, &before, &wanted)?;
     Ok(())
 }
 
 /// Follows the guide, from a machine that has nothing but the configuration and the key.
-fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Result<String>) -> Result<()> {
+fn restore_by_guide(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Result<String>) -> Result<()> {
     let terraform = Terraform::new(lab, "1.11")?;
     let ssh = |host: &str, command: &str| -> Result<Vec<u8>> {
         let address = lab.public_address(host)?.context("no public address")?;
         let known = format!("UserKnownHostsFile={}", lab.known_hosts_file().display());
         let output = lab
-            .controller("ssh")
+            .controller_command("ssh")
             .arg("-i")
             .arg(private_key_file())
             .args([
@@ -245,29 +257,34 @@ fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Re
     };
     let mut all = Vec::new();
     for host in HOSTS {
-        let listed = String::from_utf8(ssh(host, &format!("sudo ls {FOLDER}"))?)?;
+        let listed = String::from_utf8(ssh(host, &format!("sudo ls {SNAPSHOT_DIR}"))?)?;
         all.extend(listed.lines().map(|name| (name.to_owned(), host)));
     }
     let (name, host) = all.into_iter().max().context("there is none")?;
     ensure!((name.as_str(), host) == (newest, "c1"), "{name} on {host}");
-    let file: PathBuf = terraform.work().join("main.db");
-    fs::write(&file, ssh(host, &format!("sudo cat {FOLDER}/{name}"))?)?;
+    let file: PathBuf = terraform.work_dir().join("main.db");
+    fs::write(&file, ssh(host, &format!("sudo cat {SNAPSHOT_DIR}/{name}"))?)?;
     for host in HOSTS {
-        ssh(host, &forget()?)?;
+        ssh(host, &guide_cleanup_command()?)?;
     }
-    let restored = configuration(lab, &HOSTS, WITH_BUMP, "{ schedule = \"*-06-15 03:30\", keep = 3 }")?
-        .cluster("restore", restore(&file, ", bump_revision = 1000000"));
-    terraform.configure(&restored.render())?;
+    let restored = configuration(
+        lab,
+        &HOSTS,
+        VERSION_WITH_BUMP_REVISION,
+        "{ schedule = \"*-06-15 03:30\", keep = 3 }",
+    )?
+    .with_cluster("restore", restore_hcl(&file, ", bump_revision = 1000000"));
+    terraform.write_config_and_init(&restored.render())?;
     terraform.apply()?;
-    one_cluster(lab, &HOSTS)?;
+    assert_one_cluster(lab, &HOSTS)?;
     for host in HOSTS {
-        let keys = ctl(lab, host, "get --prefix --keys-only key/")?;
+        let keys = run_etcdctl(lab, host, "get --prefix --keys-only key/")?;
         ensure!(keys == before, "{host} has {keys}, and {before} were in {name}");
-        waits(lab, host)?;
+        assert_timer_is_waiting(lab, host)?;
     }
-    terraform.write("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
+    terraform.write_file("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     // Destroyed, nothing is left but the snapshots.
     terraform.destroy()?;
     for host in HOSTS {
@@ -276,16 +293,16 @@ fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Re
         let stamp = lab.exec(host, "ls -d /var/lib/systemd/timers/*etcd* /etc/etcd")?;
         ensure!(stamp.stdout.is_empty(), "left on {host}: {}", stamp.stdout);
     }
-    ensure!(files(lab, "c1")?.contains(&name), "{name} is gone");
+    ensure!(snapshot_files(lab, "c1")?.contains(&name), "{name} is gone");
     Ok(())
 }
 
 /// The guide's command that removes a server's old member, and renames any remaining data.
-fn forget() -> Result<String> {
+fn guide_cleanup_command() -> Result<String> {
     let guide = include_str!("../../../docs/guides/disaster-recovery.md");
     Ok(format!(
         "sudo sh <<'END'\n{}\nEND",
-        crate::messages::advice::between(guide, "sudo sh <<'END'\n", "\nEND")?
+        crate::messages::advice::text_between(guide, "sudo sh <<'END'\n", "\nEND")?
     ))
 }
 
@@ -293,14 +310,16 @@ fn forget() -> Result<String> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
-    let lab = Builder::standard(&prefix("scheduled-old")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("scheduled-old"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let with = |snapshots: &str| {
         let configuration = configuration(&lab, &["a1"], "3.4.23", snapshots)?;
         Ok::<_, anyhow::Error>(
             configuration
-                .cluster("tls", "{ enabled = false }")
-                .member("on_destroy", "\"delete_data\"")
+                .with_cluster("tls", "{ enabled = false }")
+                .with_member("on_destroy", "\"delete_data\"")
                 .render(),
         )
     };
@@ -319,38 +338,42 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
             "is renamed as a whole",
         ),
     ] {
-        terraform.configure(&with(wrong)?)?;
-        ErrorDiagnostic::expect(&terraform.apply_errors()?, address, "snapshots", &[words])?;
+        terraform.write_config_and_init(&with(wrong)?)?;
+        ErrorDiagnostic::assert_on_attribute(&terraform.apply_errors()?, address, "snapshots", &[words])?;
     }
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &with("{ schedule = \"*-06-15 UTC\", keep = 1, directory = \"/backup/etcd\" }")?,
     )?;
     // Others could put something else there.
-    on(&lab, "a1", "mkdir -p /backup/etcd; chmod 0777 /backup/etcd")?;
-    ErrorDiagnostic::expect(
+    run_on(&lab, "a1", "mkdir -p /backup/etcd; chmod 0777 /backup/etcd")?;
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "snapshots",
         &["a user other than root can write to /backup/etcd"],
     )?;
     let default = with("{ schedule = \"*-06-15 UTC\", keep = 1 }")?;
-    terraform.write("main.tf", &default)?;
+    terraform.write_file("main.tf", &default)?;
     terraform.apply()?;
-    waits(&lab, "a1")?;
-    take(&lab, "a1", "/opt/etcd/3.4.23/etcdctl")?;
-    let newest = take(&lab, "a1", "/opt/etcd/3.4.23/etcdctl")?;
-    ensure!(files(&lab, "a1")? == [newest.clone()], "{:?}", files(&lab, "a1")?);
+    assert_timer_is_waiting(&lab, "a1")?;
+    write_and_take_snapshot(&lab, "a1", "/opt/etcd/3.4.23/etcdctl")?;
+    let newest = write_and_take_snapshot(&lab, "a1", "/opt/etcd/3.4.23/etcdctl")?;
+    ensure!(
+        snapshot_files(&lab, "a1")? == [newest.clone()],
+        "{:?}",
+        snapshot_files(&lab, "a1")?
+    );
     // A disk that would be full is left as it is.
-    on(
+    run_on(
         &lab,
         "a1",
-        &format!("mount -t tmpfs -o size=64m,mode=700 tmpfs {FOLDER}"),
+        &format!("mount -t tmpfs -o size=64m,mode=700 tmpfs {SNAPSHOT_DIR}"),
     )?;
-    refused(&lab, "a1", "512 more have to stay free")?;
-    on(&lab, "a1", &format!("umount {FOLDER}"))?;
+    assert_snapshot_refused(&lab, "a1", "512 more have to stay free")?;
+    run_on(&lab, "a1", &format!("umount {SNAPSHOT_DIR}"))?;
 
-    terraform.forget()?;
+    terraform.delete_state()?;
     let (network, private) = (lab.spec().site_of("a1")?, lab.private_address("a1")?);
     let public = lab.public_address("a1")?.context("no public address")?;
     let server =
@@ -360,7 +383,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
          import {{\n  to = etcd_cluster.main\n  id = jsonencode({{ name = \"main\", servers = {{ a1 = {server} }} }})\n}}\n\
          import {{\n  to = etcd_member.this[\"a1\"]\n  id = jsonencode({{ cluster = \"main\", server = \"a1\", servers = {{ a1 = {server} }} }})\n}}\n"
     );
-    terraform.write("main.tf", &(default.clone() + &imports))?;
+    terraform.write_file("main.tf", &(default.clone() + &imports))?;
     let applied = terraform.apply()?;
     // No server records `on_destroy`, so the import leaves one change.
     ensure!(
@@ -369,25 +392,25 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     );
     let snapshots = terraform.attributes("etcd_member.this[\"a1\"]")?["snapshots"].clone();
     ensure!(
-        snapshots == serde_json::json!({"schedule": "*-06-15 UTC", "keep": 1, "directory": FOLDER, "s3": null}),
+        snapshots == serde_json::json!({"schedule": "*-06-15 UTC", "keep": 1, "directory": SNAPSHOT_DIR, "s3": null}),
         "{snapshots}"
     );
-    terraform.write("main.tf", &default)?;
-    terraform.nothing_to_do()?;
+    terraform.write_file("main.tf", &default)?;
+    terraform.assert_empty_plan()?;
 
     // Taken back: no unit is left, and the snapshots stay; with the member they go, as its data does.
-    let process = on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
-    terraform.write("main.tf", &with("null")?)?;
+    let process = run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
+    terraform.write_file("main.tf", &with("null")?)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    let units = on(
+    terraform.assert_empty_plan()?;
+    let units = run_on(
         &lab,
         "a1",
         "systemctl --no-legend --all list-unit-files 'etcd-snapshot*'; ls /etc/systemd/system/ /etc/etcd/main | grep snapshot || true",
     )?;
-    ensure!(units.is_empty() && files(&lab, "a1")? == [newest], "{units}");
+    ensure!(units.is_empty() && snapshot_files(&lab, "a1")? == [newest], "{units}");
     ensure!(
-        process == on(&lab, "a1", "systemctl show -p MainPID etcd-main")?,
+        process == run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?,
         "etcd was restarted"
     );
     terraform.destroy()?;
@@ -399,13 +422,15 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
 /// A learner may lack what a snapshot would then lack too. An apply makes a voter of it as soon as it has caught up, so this one is made by hand.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_learner_takes_none() -> Result<()> {
-    let lab = Builder::standard(&prefix("scheduled-learner")).only(&HOSTS).up()?;
+fn a_learner_takes_no_snapshot() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("scheduled-learner"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = configuration(&lab, &HOSTS, WITH_BUMP, "{ schedule = \"yearly\" }")?;
-    terraform.configure(&wanted.render())?;
+    let wanted = configuration(&lab, &HOSTS, VERSION_WITH_BUMP_REVISION, "{ schedule = \"yearly\" }")?;
+    terraform.write_config_and_init(&wanted.render())?;
     terraform.apply()?;
-    let of_c1 = |host: &str| -> Result<Listed> {
+    let of_c1 = |host: &str| -> Result<ListedMember> {
         let found = member_list(&lab, host)?.into_iter().find(|one| {
             let urls = one.peer_urls.iter();
             urls.clone().any(|url| url.contains("//c1."))
@@ -414,28 +439,28 @@ fn a_learner_takes_none() -> Result<()> {
     };
     // Not within five seconds of a start.
     eventually("etcd takes c1 out", || {
-        Ok(ctl(&lab, "a1", &format!("member remove {:x}", of_c1("a1")?.id)).is_ok())
+        Ok(run_etcdctl(&lab, "a1", &format!("member remove {:x}", of_c1("a1")?.id)).is_ok())
     })?;
-    on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     eventually("etcd takes a learner", || {
         let add = "member add c1 --learner --peer-urls=https://c1.main.etcd.internal:2380";
-        Ok(ctl(&lab, "a1", add).is_ok())
+        Ok(run_etcdctl(&lab, "a1", add).is_ok())
     })?;
     let join = "cd /etc/etcd/main; cp -p founding.yaml joining.yaml; cp token joining-permit
         sed -i 's/^initial-cluster-state: .*/initial-cluster-state: existing/' joining.yaml; systemctl start etcd-main";
-    on(&lab, "c1", join)?;
+    run_on(&lab, "c1", join)?;
     eventually("c1 is a learner that answers", || {
-        Ok(of_c1("a1")?.learner && ctl(&lab, "c1", "endpoint status").is_ok())
+        Ok(of_c1("a1")?.is_learner && run_etcdctl(&lab, "c1", "endpoint status").is_ok())
     })?;
-    refused(
+    assert_snapshot_refused(
         &lab,
         "c1",
         "no snapshot was taken: the member is a learner, which may not have all data yet",
     )?;
     eventually("c1 is a voter", || {
-        let promoted = ctl(&lab, "a1", &format!("member promote {:x}", of_c1("a1")?.id));
-        Ok(promoted.is_ok() && !of_c1("a1")?.learner)
+        let promoted = run_etcdctl(&lab, "a1", &format!("member promote {:x}", of_c1("a1")?.id));
+        Ok(promoted.is_ok() && !of_c1("a1")?.is_learner)
     })?;
-    eventually("c1 takes part", || Ok(ctl(&lab, "c1", "put here yes").is_ok()))?;
-    take(&lab, "c1", "/opt/etcd/3.6.16/etcdutl").map(drop)
+    eventually("c1 takes part", || Ok(run_etcdctl(&lab, "c1", "put here yes").is_ok()))?;
+    write_and_take_snapshot(&lab, "c1", "/opt/etcd/3.6.16/etcdutl").map(drop)
 }

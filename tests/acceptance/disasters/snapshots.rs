@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab, cache_folder, private_key_file};
+use etcd_lab::{Delay, Lab, LabSpec, cache_dir, private_key_file};
 use serde_json::Value;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{leader, status};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{leader_host, member_status};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
 pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A snapshot of the cluster `main` with these arguments beside its cluster.
-pub(crate) fn resource(arguments: &str) -> String {
+pub(crate) fn snapshot_hcl(arguments: &str) -> String {
     format!(
         "resource \"etcd_snapshot\" \"main\" {{\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n{arguments}\n}}\n"
     )
@@ -27,7 +27,7 @@ pub(crate) fn resource(arguments: &str) -> String {
 
 /// The status of a snapshot file according to etcdutl.
 pub(crate) fn etcdutl_status(file: &Path) -> Result<Value> {
-    let tool = cache_folder().join("etcd/3.6.16/etcdutl");
+    let tool = cache_dir().join("etcd/3.6.16/etcdutl");
     let output = std::process::Command::new(tool)
         .args(["snapshot", "status", "-w", "json"])
         .arg(file)
@@ -36,7 +36,7 @@ pub(crate) fn etcdutl_status(file: &Path) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+fn sorted_files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut files: Vec<PathBuf> = fs::read_dir(folder)?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<_>>()?;
@@ -44,28 +44,28 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).only(hosts).up()?;
-    lab.wan_everywhere(Delay::ms(10.0))?;
+fn check_snapshot_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(hosts).start()?;
+    lab.set_all_link_delays(Delay::ms(10.0))?;
     let terraform = Terraform::new(&lab, terraform)?;
     let configuration = Configuration::new(&lab, hosts, etcd)?.render();
-    terraform.configure(&configuration)?;
+    terraform.write_config_and_init(&configuration)?;
     terraform.apply()?;
-    let folder = terraform.work().join("snapshots");
+    let folder = terraform.work_dir().join("snapshots");
     let wanted = |trigger: &str, keep: u32| {
         let arguments = format!(
             "directory = {}\nkeep = {keep}\ntriggers = {{ number = {} }}",
-            quoted(&folder.display().to_string()),
-            quoted(trigger)
+            hcl_string(&folder.display().to_string()),
+            hcl_string(trigger)
         );
-        configuration.clone() + &resource(&arguments)
+        configuration.clone() + &snapshot_hcl(&arguments)
     };
     let writer = Writer::start(&lab, hosts)?;
     let mut last = 0;
     for number in 1..=3 {
-        let before = writer.acknowledged();
-        let led = leader(&lab, hosts)?;
-        terraform.write("main.tf", &wanted(&number.to_string(), 2))?;
+        let before = writer.acknowledged_count();
+        let led = leader_host(&lab, hosts)?;
+        terraform.write_file("main.tf", &wanted(&number.to_string(), 2))?;
         let begun = Instant::now();
         terraform.apply()?;
         let taken = terraform.attributes("etcd_snapshot.main")?;
@@ -83,7 +83,7 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> 
             meta.permissions().mode() & 0o777 == 0o400 && taken["size"] == meta.len(),
             "{taken:#}"
         );
-        let leads = leader(&lab, hosts)?;
+        let leads = leader_host(&lab, hosts)?;
         // Another election may have come in between on a busy machine.
         ensure!(
             hosts.len() == 1 || led != leads || taken["member"] != leads,
@@ -91,33 +91,33 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> 
         );
         ensure!(taken["etcd_version"] == etcd, "{taken:#}");
         ensure!(
-            taken["cluster_id"] == format!("{:x}", status(&lab, "a1")?.cluster_id),
+            taken["cluster_id"] == format!("{:x}", member_status(&lab, "a1")?.cluster_id),
             "{taken:#}"
         );
-        terraform.nothing_to_do()?;
+        terraform.assert_empty_plan()?;
         eprintln!(
             "{test}: a snapshot of {} bytes, applied in {:.1?}",
             meta.len(),
             begun.elapsed()
         );
     }
-    let two = files(&folder)?;
+    let two = sorted_files(&folder)?;
     ensure!(two.len() == 2, "{two:?}");
     // How many stay is no reason for another one.
-    terraform.write("main.tf", &wanted("3", 1))?;
+    terraform.write_file("main.tf", &wanted("3", 1))?;
     terraform.apply()?;
-    ensure!(files(&folder)? == two[1..], "{:?}", files(&folder)?);
+    ensure!(sorted_files(&folder)? == two[1..], "{:?}", sorted_files(&folder)?);
     // A deleted snapshot is taken again.
     fs::remove_file(&two[1])?;
     terraform.apply()?;
-    ensure!(files(&folder)?.len() == 1, "{:?}", files(&folder)?);
+    ensure!(sorted_files(&folder)?.len() == 1, "{:?}", sorted_files(&folder)?);
     let written = writer.stop()?;
     eprintln!("{test}: {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
     // Destroyed with everything else, the file stays.
     terraform.destroy()?;
-    ensure!(files(&folder)?.len() == 1, "{:?}", files(&folder)?);
-    let state = fs::read_to_string(terraform.work().join("terraform.tfstate.backup"))?;
+    ensure!(sorted_files(&folder)?.len() == 1, "{:?}", sorted_files(&folder)?);
+    let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate.backup"))?;
     let state: Value = serde_json::from_str(&state)?;
     let resources = state["resources"].as_array().context("no resources")?;
     let own = resources
@@ -133,39 +133,45 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> 
 
 #[test]
 fn a_snapshot_is_taken_while_a_client_writes() -> Result<()> {
-    taken_under_load("snapshot", "1.11", CHOSEN, &HOSTS[..1])
+    check_snapshot_under_load("snapshot", "1.11", TESTED_ETCD_VERSION, &HOSTS[..1])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_of_the_oldest_etcd_is_taken_by_the_newest_terraform() -> Result<()> {
-    taken_under_load("snapshot-old", "1.15", "3.4.23", &HOSTS)
+    check_snapshot_under_load("snapshot-old", "1.15", "3.4.23", &HOSTS)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
-    let lab = Builder::standard(&prefix("snapshot-place")).only(&["a1"]).up()?;
+fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("snapshot-place"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &["a1"], "3.7.3")?.render();
-    terraform.configure(&(configuration.clone() + &resource("path = \"/proc/none/main.db\"")))?;
-    let said = terraform.apply_fails()?;
+    terraform.write_config_and_init(&(configuration.clone() + &snapshot_hcl("path = \"/proc/none/main.db\"")))?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("No snapshot of the cluster main was taken") && said.contains("/proc/none"),
         "{said}"
     );
     // Without anybody to ask there is none either, and the one that there was stays.
-    let path = terraform.work().join("main.db");
+    let path = terraform.work_dir().join("main.db");
     let wanted = |trigger: &str| {
-        let path = quoted(&path.display().to_string());
-        configuration.clone() + &resource(&format!("path = {path}\n triggers = {{ now = {} }}", quoted(trigger)))
+        let path = hcl_string(&path.display().to_string());
+        configuration.clone()
+            + &snapshot_hcl(&format!(
+                "path = {path}\n triggers = {{ now = {} }}",
+                hcl_string(trigger)
+            ))
     };
-    terraform.write("main.tf", &wanted("1"))?;
+    terraform.write_file("main.tf", &wanted("1"))?;
     terraform.apply()?;
     let before = fs::read(&path)?;
     lab.exec("a1", "systemctl stop etcd-main; systemctl disable etcd-main")?
         .ok()?;
-    terraform.write("main.tf", &wanted("2"))?;
+    terraform.write_file("main.tf", &wanted("2"))?;
     // Of the snapshot alone: an apply of everything would start the member first.
     let planned = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(!planned.success(), "it was taken from nobody: {}", planned.stdout);
@@ -183,12 +189,14 @@ fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_is_taken_before_a_change_of_version() -> Result<()> {
-    let lab = Builder::standard(&prefix("snapshot-action")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("snapshot-action"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = terraform.work().join("snapshots");
+    let folder = terraform.work_dir().join("snapshots");
     let wanted = |version: &str| {
         let configuration =
-            Configuration::new(&lab, &HOSTS, version)?.member("version", "terraform_data.version.output");
+            Configuration::new(&lab, &HOSTS, version)?.with_member("version", "terraform_data.version.output");
         let action = format!(
             r#"
 action "etcd_snapshot" "main" {{
@@ -208,21 +216,21 @@ resource "terraform_data" "version" {{
   }}
 }}
 "#,
-            quoted(&folder.display().to_string()),
-            quoted(version)
+            hcl_string(&folder.display().to_string()),
+            hcl_string(version)
         );
         Ok::<_, anyhow::Error>(configuration.render() + &action)
     };
-    terraform.configure(&wanted("3.5.30")?)?;
+    terraform.write_config_and_init(&wanted("3.5.30")?)?;
     terraform.apply()?;
     ensure!(!folder.exists(), "taken without a reason");
-    terraform.write("main.tf", &wanted("3.6.16")?)?;
+    terraform.write_file("main.tf", &wanted("3.6.16")?)?;
     let said = terraform.apply()?;
     ensure!(said.contains("taking the snapshot from the member on"), "{said}");
-    let one = files(&folder)?;
+    let one = sorted_files(&folder)?;
     ensure!(one.len() == 1, "{one:?}");
     etcdutl_status(&one[0])?;
-    ensure!(status(&lab, "a1")?.version == "3.6.16", "not upgraded");
+    ensure!(member_status(&lab, "a1")?.version == "3.6.16", "not upgraded");
     // By hand, and the one before goes.
     let invoke = [
         "apply",
@@ -237,15 +245,15 @@ resource "terraform_data" "version" {{
         "{said}"
     );
     ensure!(
-        files(&folder)?.len() == 1 && files(&folder)? != one,
+        sorted_files(&folder)?.len() == 1 && sorted_files(&folder)? != one,
         "{:?}",
-        files(&folder)?
+        sorted_files(&folder)?
     );
     Ok(())
 }
 
 /// How much is written for the measurement.
-const MEBIBYTES: u32 = 1024;
+const MEASURED_DATABASE_MIB: u32 = 1024;
 
 /// The most memory that a process has had, in KiB.
 fn peak_memory_kib(process: u32) -> Option<u64> {
@@ -255,7 +263,7 @@ fn peak_memory_kib(process: u32) -> Option<u64> {
 }
 
 /// The same by `etcdctl snapshot save` through `ssh -L`.
-fn saved_through_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
+fn time_etcdctl_snapshot_over_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
     for (name, file) in [
         ("ca.crt", "client-ca.crt"),
         ("client.crt", "server.crt"),
@@ -277,10 +285,10 @@ fn saved_through_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
         key = private_key_file().display(),
         known = lab.known_hosts_file().display(),
         address = lab.public_address("a1")?.context("a1 has no public address")?,
-        etcdctl = cache_folder().join("etcd/3.6.16/etcdctl").display(),
+        etcdctl = cache_dir().join("etcd/3.6.16/etcdctl").display(),
     );
     let output = lab
-        .controller("sh")
+        .controller_command("sh")
         .args(["-c", &script])
         .current_dir(folder)
         .output()?;
@@ -292,38 +300,40 @@ fn saved_through_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
 #[test]
 #[ignore = "a measurement: run it by name with --ignored, and with a provider of the release profile in ACCEPTANCE_PROVIDER"]
 fn how_long_a_gibibyte_takes() -> Result<()> {
-    let lab = Builder::standard(&prefix("snapshot-large")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("snapshot-large"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?
-        .member("config", "{ \"quota-backend-bytes\" = \"4294967296\" }")
+    let configuration = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+        .with_member("config", "{ \"quota-backend-bytes\" = \"4294967296\" }")
         .render();
-    terraform.configure(&configuration)?;
+    terraform.write_config_and_init(&configuration)?;
     terraform.apply()?;
     lab.exec(
         "a1",
         "head -c 1048000 /dev/urandom | base64 -w 0 | head -c 1048000 >/tmp/value",
     )?
     .ok()?;
-    for at in 0..MEBIBYTES {
-        crate::harness::outside::ctl(&lab, "a1", &format!("put large/{at} </tmp/value"))?;
+    for at in 0..MEASURED_DATABASE_MIB {
+        crate::harness::observe::run_etcdctl(&lab, "a1", &format!("put large/{at} </tmp/value"))?;
     }
-    let path = terraform.work().join("large.db");
+    let path = terraform.work_dir().join("large.db");
     let mut table = Vec::new();
     for round in 0..3 {
-        let theirs = saved_through_ssh(&lab, &terraform.work())?;
+        let theirs = time_etcdctl_snapshot_over_ssh(&lab, &terraform.work_dir())?;
         let arguments = format!(
             "path = {}\ntriggers = {{ round = \"{round}\" }}",
-            quoted(&path.display().to_string())
+            hcl_string(&path.display().to_string())
         );
-        terraform.write("main.tf", &(configuration.clone() + &resource(&arguments)))?;
+        terraform.write_file("main.tf", &(configuration.clone() + &snapshot_hcl(&arguments)))?;
         let plan = ["plan", "-input=false", "-no-color", "-refresh=false", "-out=saved.plan"];
         terraform.run(&plan)?.ok()?;
         let begun = Instant::now();
-        let mut running = terraform.start(&["apply", "-input=false", "-no-color", "saved.plan"])?;
+        let mut running = terraform.start_in_background(&["apply", "-input=false", "-no-color", "saved.plan"])?;
         let mut peak = 0;
-        while !running.ended()? {
+        while !running.has_ended()? {
             peak = running
-                .providers()
+                .provider_pids()
                 .into_iter()
                 .filter_map(peak_memory_kib)
                 .max()

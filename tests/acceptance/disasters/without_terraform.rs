@@ -1,68 +1,74 @@
 //! The guide "Without Terraform", word by word, with RBAC on.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, on, one_cluster, to_lead};
-use crate::harness::page::Section;
+use crate::harness::doc_page::PageSection;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, move_leader_to, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
-use crate::security::access::{ACCESS, equip, is_on};
+use crate::lab_prefix;
+use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, install_writer_certificate};
 
-const GUIDE: &str = "docs/guides/without-terraform.md";
+const GUIDE_PATH: &str = "docs/guides/without-terraform.md";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
-    let lab = Builder::standard(&prefix("shell")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("shell")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&(Configuration::new(&lab, &HOSTS, CHOSEN)?.render() + ACCESS))?;
+    terraform.write_config_and_init(
+        &(Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.render() + ACCESS_CONTROL_HCL),
+    )?;
     terraform.apply()?;
-    equip(&lab, &terraform, &HOSTS)?;
-    let follow = |mut section: Section, steps: &[&[&str]]| -> Result<()> {
+    install_writer_certificate(&lab, &terraform, &HOSTS)?;
+    let follow = |mut section: PageSection, steps: &[&[&str]]| -> Result<()> {
         for hosts in steps {
-            let block = section.next("shell")?;
+            let block = section.next_block("shell")?;
             for host in *hosts {
-                on(&lab, host, &format!("set -e\n{block}"))?;
+                run_on(&lab, host, &format!("set -e\n{block}"))?;
             }
         }
-        section.ends()
+        section.assert_all_blocks_used()
     };
     let has = |value: &str| -> Result<()> {
-        eventually("all members are one cluster", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
-        ensure!(ctl(&lab, "c1", "get --print-value-only written/kept")?.trim() == value);
-        is_on(&lab, &terraform, "c1", CHOSEN)?;
-        terraform.nothing_to_do()
+        eventually("all members are one cluster", || {
+            Ok(assert_one_cluster(&lab, &HOSTS).is_ok())
+        })?;
+        ensure!(run_etcdctl(&lab, "c1", "get --print-value-only written/kept")?.trim() == value);
+        assert_access_control_works(&lab, &terraform, "c1", TESTED_ETCD_VERSION)?;
+        terraform.assert_empty_plan()
     };
-    ctl(&lab, "a1", "put written/kept one")?;
-    to_lead(&lab, &HOSTS, "b1")?;
-    on(&lab, "a1", "etcdctl-main snapshot save /root/main.db")?;
-    let snapshot = data_encoding::BASE64.decode(on(&lab, "a1", "base64 -w 0 /root/main.db")?.trim().as_bytes())?;
+    run_etcdctl(&lab, "a1", "put written/kept one")?;
+    move_leader_to(&lab, &HOSTS, "b1")?;
+    run_on(&lab, "a1", "etcdctl-main snapshot save /root/main.db")?;
+    let snapshot = data_encoding::BASE64.decode(run_on(&lab, "a1", "base64 -w 0 /root/main.db")?.trim().as_bytes())?;
 
     follow(
-        Section::of_page(GUIDE, "Rejoin a member")?,
+        PageSection::of_page(GUIDE_PATH, "Rejoin a member")?,
         &[&["c1"], &["a1"], &["c1"], &["b1"]],
     )?;
     has("one")?;
 
     follow(
-        Section::of_page(GUIDE, "Regain a quorum from one survivor")?,
+        PageSection::of_page(GUIDE_PATH, "Regain a quorum from one survivor")?,
         &[&["b1", "c1"], &["a1"]],
     )?;
-    ctl(&lab, "a1", "put written/kept two")?;
+    run_etcdctl(&lab, "a1", "put written/kept two")?;
     terraform.apply()?;
     // That apply has read the status before its repairs.
-    terraform.coded("apply", &["-refresh-only"])?.ok()?;
+    terraform
+        .run_with_codes("apply", &["-refresh-only"])?
+        .expect_success()?;
     has("two")?;
 
     for host in HOSTS {
         lab.write_file(host, "/root/main.db", &snapshot)?;
     }
     follow(
-        Section::of_page(GUIDE, "Restore a snapshot")?,
+        PageSection::of_page(GUIDE_PATH, "Restore a snapshot")?,
         &[&HOSTS, &HOSTS, &HOSTS],
     )?;
     has("one")

@@ -4,32 +4,38 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab, Output};
+use etcd_lab::{Delay, Lab, LabSpec, Output};
 
 use crate::harness::configuration::Configuration;
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::outside::{ctl, eventually, hosts_block, leader, leftovers, member_list, one_cluster};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{
+    assert_one_cluster, eventually, leader_host, leftovers, member_list, names_in_hosts_file, run_etcdctl,
+};
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const FIVE: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
+const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 /// The extra time that a refresh may take for an unreachable server.
-const WAIT: Duration = Duration::from_secs(15);
+const MAX_EXTRA_REFRESH_TIME: Duration = Duration::from_secs(15);
 
 /// Applies the configuration of these servers, and wants it to succeed; how long it took, and what Terraform said.
-fn apply(scene: &Scene, configuration: &Configuration, arguments: &[&str]) -> Result<(Duration, Output)> {
-    scene.terraform.write("main.tf", &configuration.render())?;
+fn timed_apply(
+    scene: &ClusterFixture,
+    configuration: &Configuration,
+    arguments: &[&str],
+) -> Result<(Duration, Output)> {
+    scene.terraform.write_file("main.tf", &configuration.render())?;
     let begun = Instant::now();
-    let said = scene.terraform.run(&[&APPLY, arguments].concat())?;
+    let said = scene.terraform.run(&[&APPLY_ARGUMENTS, arguments].concat())?;
     said.clone().ok()?;
     Ok((begun.elapsed(), said))
 }
 
 /// The ID of the member on this host, as another host's member lists it.
-fn listed_id(lab: &Lab, at: &str, name: &str) -> Result<u64> {
+fn listed_member_id(lab: &Lab, at: &str, name: &str) -> Result<u64> {
     let members = member_list(lab, at)?;
     let found = members.iter().find(|member| member.name == name);
     found
@@ -38,15 +44,17 @@ fn listed_id(lab: &Lab, at: &str, name: &str) -> Result<u64> {
 }
 
 #[test]
-fn a_dead_server_is_taken_out() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-out")).only(&THREE).up()?;
-    let mut scene = Scene::bootstrap(&lab, &THREE)?;
-    let writer = Writer::start(&lab, &THREE)?;
+fn a_dead_server_is_removed() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("dead-out"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
     let begun = Instant::now();
-    scene.terraform.nothing_to_do()?;
+    scene.terraform.assert_empty_plan()?;
     let usual = begun.elapsed();
     lab.power_off("b1")?;
-    writer.without("b1");
+    writer.remove_host("b1");
 
     // It is said, and changes nothing, within a few seconds.
     let begun = Instant::now();
@@ -61,43 +69,47 @@ fn a_dead_server_is_taken_out() -> Result<()> {
         plan.stderr
     );
     ensure!(plan.stdout.contains("b1 can't be reached"), "not said: {}", plan.stdout);
-    ensure!(took < usual + WAIT, "the plan took {took:?}, and {usual:?} before");
+    ensure!(
+        took < usual + MAX_EXTRA_REFRESH_TIME,
+        "the plan took {took:?}, and {usual:?} before"
+    );
 
-    let without = Configuration::new(&lab, &["a1", "c1"], VERSION)?;
-    let (took, said) = apply(&scene, &without, &[])?;
+    let without = Configuration::new(&lab, &["a1", "c1"], ETCD_VERSION)?;
+    let (took, said) = timed_apply(&scene, &without, &[])?;
     ensure!(
         said.stdout.contains("The member's files stay on server b1"),
         "not said: {}",
         said.stdout
     );
-    scene.hosts = vec!["a1", "c1"];
-    scene.is_whole()?;
+    scene.member_hosts = vec!["a1", "c1"];
+    scene.assert_healthy()?;
     let written = writer.stop()?;
     eprintln!("a dead server taken out: applied in {took:.1?}; {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     // Should it come back, it finds that it was removed, and stays out.
     lab.power_on("b1")?;
     eventually("the removed member has stopped", || {
         Ok(!lab.exec("b1", "pgrep -x etcd")?.success())
     })?;
-    scene.is_whole()?;
+    scene.assert_healthy()?;
 
     // The command of the warning takes everything away but the data, which it sets aside. Then it is a server as any other.
-    lab.exec("b1", &command(&said.stdout)?)?.ok()?;
+    lab.exec("b1", &advised_cleanup_command(&said.stdout)?)?.ok()?;
     let left = leftovers(&lab, "b1")?;
     ensure!(left.trim().is_empty(), "{left}");
-    scene
-        .terraform
-        .write("main.tf", &Configuration::new(&lab, &THREE, VERSION)?.render())?;
+    scene.terraform.write_file(
+        "main.tf",
+        &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render(),
+    )?;
     scene.terraform.apply()?;
     lab.exec("b1", "ls -d /var/lib/etcd/main/member.removed-*")?.ok()?;
-    scene.hosts = THREE.to_vec();
-    scene.is_whole()
+    scene.member_hosts = THREE_HOSTS.to_vec();
+    scene.assert_healthy()
 }
 
 /// The command that a warning says to run on a machine that comes back.
-pub(crate) fn command(said: &str) -> Result<String> {
+pub(crate) fn advised_cleanup_command(said: &str) -> Result<String> {
     let mut lines = said.lines().map(str::trim);
     let command = lines.find(|line| line.starts_with("systemctl disable --now"));
     command.map(str::to_owned).context("no command is said")
@@ -106,63 +118,69 @@ pub(crate) fn command(said: &str) -> Result<String> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dead_server_is_replaced_by_a_machine_under_its_name() -> Result<()> {
-    a_dead_server_is_replaced("dead-new", &THREE, 0.0)
+    check_dead_server_replacement("dead-new", &THREE_HOSTS, 0.0)
 }
 
 #[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn a_dead_server_of_five_is_replaced() -> Result<()> {
-    a_dead_server_is_replaced("dead-five", &FIVE, 0.0)
+    check_dead_server_replacement("dead-five", &FIVE_HOSTS, 0.0)
 }
 
 #[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn a_dead_server_is_replaced_at_a_distance() -> Result<()> {
-    a_dead_server_is_replaced("dead-new-far", &THREE, 50.0)
+    check_dead_server_replacement("dead-new-far", &THREE_HOSTS, 50.0)
 }
 
 #[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn a_dead_server_of_five_is_replaced_at_a_distance() -> Result<()> {
-    a_dead_server_is_replaced("dead-five-far", &FIVE, 50.0)
+    check_dead_server_replacement("dead-five-far", &FIVE_HOSTS, 50.0)
 }
 
-fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
+fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
     let what = format!("of {} at {} ms", hosts.len(), 2.0 * one_way);
     let others: Vec<&str> = hosts.iter().copied().filter(|host| *host != "b1").collect();
-    let mut lab = Builder::standard(&prefix(name)).only(hosts).up()?;
-    lab.wan_everywhere(Delay::ms(one_way))?;
+    let mut lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
+    lab.set_all_link_delays(Delay::ms(one_way))?;
     let (cluster, old) = {
-        let scene = Scene::bootstrap(&lab, hosts)?;
-        std::fs::copy(scene.terraform.work().join("terraform.tfstate"), state_file(&lab))?;
-        (scene.cluster, listed_id(&lab, "a1", "b1")?)
+        let scene = ClusterFixture::bootstrap(&lab, hosts)?;
+        std::fs::copy(
+            scene.terraform.work_dir().join("terraform.tfstate"),
+            saved_state_path(&lab),
+        )?;
+        (scene.cluster_id, listed_member_id(&lab, "a1", "b1")?)
     };
     lab.power_off("b1")?;
     lab.replace_machine("b1")?;
     lab.power_on("b1")?;
-    lab.set_private("b1", Ipv4Addr::new(10, 0, 0, 77))?;
-    lab.set_public("b1", Ipv4Addr::new(203, 0, 113, 77))?;
+    lab.set_private_address("b1", Ipv4Addr::new(10, 0, 0, 77))?;
+    lab.set_public_address("b1", Ipv4Addr::new(203, 0, 113, 77))?;
 
-    let mut scene = Scene::resume(&lab, hosts, cluster)?;
-    std::fs::copy(state_file(&lab), scene.terraform.work().join("terraform.tfstate"))?;
+    let mut scene = ClusterFixture::for_existing_cluster(&lab, hosts, cluster)?;
+    std::fs::copy(
+        saved_state_path(&lab),
+        scene.terraform.work_dir().join("terraform.tfstate"),
+    )?;
     let writer = Writer::start(&lab, &others)?;
-    let configuration = Configuration::new(&lab, hosts, VERSION)?;
-    scene.terraform.write("main.tf", &configuration.render())?;
+    let configuration = Configuration::new(&lab, hosts, ETCD_VERSION)?;
+    scene.terraform.write_file("main.tf", &configuration.render())?;
 
     // An unknown host key is refused, as for any new server, and nothing is changed.
     let complaints = scene.terraform.apply_errors()?;
-    ErrorDiagnostic::expect(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
+    ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
     ensure!(
-        listed_id(&lab, "a1", "b1")? == old,
+        listed_member_id(&lab, "a1", "b1")? == old,
         "the old member was removed for a machine that is not trusted"
     );
 
-    lab.trust("b1")?;
-    writer.through("b1");
-    let (took, _) = apply(&scene, &configuration, &[])?;
-    scene.hosts = hosts.to_vec();
-    scene.is_whole()?;
-    let new = listed_id(&lab, "a1", "b1")?;
+    lab.trust_host_key("b1")?;
+    writer.add_host("b1");
+    let (took, _) = timed_apply(&scene, &configuration, &[])?;
+    scene.member_hosts = hosts.to_vec();
+    scene.assert_healthy()?;
+    let new = listed_member_id(&lab, "a1", "b1")?;
     ensure!(new != old, "the new member has the old one's ID");
     let state = scene.terraform.attributes("etcd_member.this[\"b1\"]")?;
     ensure!(
@@ -172,14 +190,14 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
     );
     let written = writer.stop()?;
     eprintln!("a dead server {what} replaced: applied in {took:.1?}; {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     // Reinstalled at the same address. The pinned key applies until the user says that the machine is new.
     let writer = Writer::start(&lab, hosts)?;
     lab.power_off("b1")?;
     lab.replace_machine("b1")?;
     lab.power_on("b1")?;
-    lab.trust("b1")?;
+    lab.trust_host_key("b1")?;
     let plan = scene.terraform.run(&["plan", "-input=false", "-no-color"])?;
     ensure!(
         plan.code == 1 && plan.stderr.contains("Error: No access to server b1"),
@@ -187,37 +205,37 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
         plan.stdout,
         plan.stderr
     );
-    let (took, _) = apply(&scene, &configuration, &["-replace=etcd_server.b1"])?;
-    scene.is_whole()?;
+    let (took, _) = timed_apply(&scene, &configuration, &["-replace=etcd_server.b1"])?;
+    scene.assert_healthy()?;
     ensure!(
-        listed_id(&lab, "a1", "b1")? != new,
+        listed_member_id(&lab, "a1", "b1")? != new,
         "the new member has the old one's ID"
     );
     let written = writer.stop()?;
     eprintln!("a server {what} installed anew: applied in {took:.1?}; {written}");
-    written.nothing_lost()
+    written.assert_nothing_lost()
 }
 
-fn state_file(lab: &Lab) -> std::path::PathBuf {
+fn saved_state_path(lab: &Lab) -> std::path::PathBuf {
     lab.known_hosts_file().with_file_name("kept.tfstate")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-away")).up()?;
-    let mut scene = Scene::bootstrap(&lab, &FIVE)?;
-    let leader = leader(&lab, &FIVE)?;
+fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("dead-away")).start()?;
+    let mut scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let leader = leader_host(&lab, &FIVE_HOSTS)?;
     let down = if leader == "b2" { "c1" } else { "b2" };
     let goes = if leader == "a2" { "a1" } else { "a2" };
-    let four: Vec<&str> = FIVE.into_iter().filter(|host| *host != goes).collect();
-    let up: Vec<&str> = FIVE.into_iter().filter(|host| *host != down).collect();
+    let four: Vec<&str> = FIVE_HOSTS.into_iter().filter(|host| *host != goes).collect();
+    let up: Vec<&str> = FIVE_HOSTS.into_iter().filter(|host| *host != down).collect();
     let writer = Writer::start(&lab, &up)?;
     lab.power_off(down)?;
-    scene.terraform.judge.accept("server-unreached");
+    scene.terraform.checker.allow_degraded_on("server-unreached");
 
-    writer.without(goes);
-    let (took, said) = apply(&scene, &Configuration::new(&lab, &four, VERSION)?, &[])?;
+    writer.remove_host(goes);
+    let (took, said) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
     ensure!(
         said.stdout.contains(&format!("Server {down} was not reached")),
         "not said: {}",
@@ -245,38 +263,45 @@ fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
         plan.stdout
     );
 
-    writer.through(goes);
-    let five = Configuration::new(&lab, &FIVE, VERSION)?;
-    let (took, _) = apply(&scene, &five, &[])?;
+    writer.add_host(goes);
+    let five = Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?;
+    let (took, _) = timed_apply(&scene, &five, &[])?;
     let listed = member_list(&lab, leader)?;
     ensure!(
-        listed.len() == 5 && listed.iter().all(|member| !member.learner),
+        listed.len() == 5 && listed.iter().all(|member| !member.is_learner),
         "{listed:?}"
     );
     eprintln!("{goes} added while {down} is down: applied in {took:.1?}");
 
     // Its own view is of four still: it has not heard of any change.
     lab.power_on(down)?;
-    writer.through(down);
-    apply(&scene, &five, &[])?;
-    scene.hosts = FIVE.to_vec();
-    scene.is_whole()?;
-    ensure!(hosts_block(&lab, down)?.len() == 5, "{down} does not have its view");
+    writer.add_host(down);
+    timed_apply(&scene, &five, &[])?;
+    scene.member_hosts = FIVE_HOSTS.to_vec();
+    scene.assert_healthy()?;
+    ensure!(
+        names_in_hosts_file(&lab, down)?.len() == 5,
+        "{down} does not have its view"
+    );
     let written = writer.stop()?;
     eprintln!("one down, one out and in: {written}");
-    written.nothing_lost()
+    written.assert_nothing_lost()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-quorum")).only(&THREE).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("dead-quorum"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     lab.exec("b1", "systemctl stop etcd-main")?.ok()?;
     let before = member_list(&lab, "a1")?;
-    let two = Configuration::new(&lab, &["a1", "b1"], VERSION)?;
-    scene.terraform.write("main.tf", &two.render())?;
-    let said = scene.terraform.run(&[&APPLY[..], &["-refresh=false"]].concat())?;
+    let two = Configuration::new(&lab, &["a1", "b1"], ETCD_VERSION)?;
+    scene.terraform.write_file("main.tf", &two.render())?;
+    let said = scene
+        .terraform
+        .run(&[&APPLY_ARGUMENTS[..], &["-refresh=false"]].concat())?;
     ensure!(!said.success(), "it was allowed: {}", said.stdout);
     let words = said
         .stderr
@@ -300,85 +325,87 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     );
     // With the member that was stopped back it goes.
     lab.exec("b1", "systemctl start etcd-main")?.ok()?;
-    eventually("b1 is back", || Ok(one_cluster(&lab, &THREE).is_ok()))?;
+    eventually("b1 is back", || Ok(assert_one_cluster(&lab, &THREE_HOSTS).is_ok()))?;
     scene.terraform.apply()?;
-    Scene {
-        hosts: vec!["a1", "b1"],
+    ClusterFixture {
+        member_hosts: vec!["a1", "b1"],
         ..scene
     }
-    .is_whole()
+    .assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn data_lost_a_learner_left_behind_and_a_replacement_on_demand() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-data")).up()?;
-    let mut scene = Scene::bootstrap(&lab, &THREE)?;
-    let three = Configuration::new(&lab, &THREE, VERSION)?;
+fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("dead-data")).start()?;
+    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
 
-    let old = listed_id(&lab, "a1", "b1")?;
-    let writer = Writer::start(&lab, &THREE)?;
+    let old = listed_member_id(&lab, "a1", "b1")?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
     lab.exec(
         "b1",
         "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main",
     )?
     .ok()?;
-    let (took, _) = apply(&scene, &three, &[])?;
-    scene.is_whole()?;
+    let (took, _) = timed_apply(&scene, &three, &[])?;
+    scene.assert_healthy()?;
     ensure!(
-        listed_id(&lab, "a1", "b1")? != old,
+        listed_member_id(&lab, "a1", "b1")? != old,
         "b1 came back under its ID, without its data"
     );
     let written = writer.stop()?;
     eprintln!("data lost: applied in {took:.1?}; {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
-    let writer = Writer::start(&lab, &THREE)?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
     // etcd changes no membership before all have been connected for five seconds ("unhealthy cluster").
     let add = "member add b2 --learner --peer-urls=https://b2.main.etcd.internal:2380";
-    eventually("etcd adds a learner", || Ok(ctl(&lab, "a1", add).is_ok()))?;
-    writer.through("b2");
+    eventually("etcd adds a learner", || Ok(run_etcdctl(&lab, "a1", add).is_ok()))?;
+    writer.add_host("b2");
     let four = ["a1", "b1", "b2", "c1"];
-    let (took, _) = apply(&scene, &Configuration::new(&lab, &four, VERSION)?, &[])?;
-    scene.hosts = four.to_vec();
-    scene.is_whole()?;
+    let (took, _) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
+    scene.member_hosts = four.to_vec();
+    scene.assert_healthy()?;
     let written = writer.stop()?;
     eprintln!("a learner that was left behind: applied in {took:.1?}; {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     let writer = Writer::start(&lab, &four)?;
-    let old = listed_id(&lab, "a1", "b1")?;
+    let old = listed_member_id(&lab, "a1", "b1")?;
     let replace = ["-replace=etcd_member.this[\"b1\"]"];
-    let (took, _) = apply(&scene, &Configuration::new(&lab, &four, VERSION)?, &replace)?;
-    scene.is_whole()?;
-    ensure!(listed_id(&lab, "a1", "b1")? != old, "b1 was not replaced");
+    let (took, _) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &replace)?;
+    scene.assert_healthy()?;
+    ensure!(listed_member_id(&lab, "a1", "b1")? != old, "b1 was not replaced");
     let written = writer.stop()?;
     eprintln!("replaced on demand: applied in {took:.1?}; {written}");
-    written.nothing_lost()
+    written.assert_nothing_lost()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_is_not_replaced() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-last")).only(&["a1"]).up()?;
-    let scene = Scene::bootstrap(&lab, &["a1"])?;
+    let lab = LabSpec::standard(&lab_prefix("dead-last"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
     let said = scene
         .terraform
-        .run(&[&APPLY[..], &["-replace=etcd_member.this[\"a1\"]"]].concat())?;
+        .run(&[&APPLY_ARGUMENTS[..], &["-replace=etcd_member.this[\"a1\"]"]].concat())?;
     ensure!(!said.success(), "it was replaced: {}", said.stdout);
     ensure!(said.stderr.contains("Member a1 can't leave"), "{}", said.stderr);
-    scene.is_whole()
+    scene.assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
-    let lab = Builder::standard(&prefix("dead-all")).up()?;
-    let scene = Scene::bootstrap(&lab, &FIVE)?;
+fn a_whole_cluster_is_destroyed_without_member_removals() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("dead-all")).start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let begun = Instant::now();
     scene.terraform.destroy()?;
     let took = begun.elapsed();
-    for host in FIVE {
+    for host in FIVE_HOSTS {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
         let log = lab.exec(
@@ -395,7 +422,7 @@ fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
     }
     eprintln!("five destroyed in {took:.1?}");
 
-    let scene = Scene::bootstrap(&lab, &FIVE)?;
+    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     lab.power_off("b2")?;
     let begun = Instant::now();
     let said = scene.terraform.destroy()?;
@@ -406,7 +433,7 @@ fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
 
-    let scene = Scene::bootstrap(&lab, &["a1", "a2", "b1", "c1"])?;
+    let scene = ClusterFixture::bootstrap(&lab, &["a1", "a2", "b1", "c1"])?;
     let begun = Instant::now();
     scene
         .terraform

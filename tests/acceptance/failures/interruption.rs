@@ -3,22 +3,22 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab, Output};
+use etcd_lab::{Delay, Lab, LabSpec, Output};
 
-use crate::harness::chance::Chance;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{eventually, one_cluster};
-use crate::harness::running::Running;
+use crate::harness::background_terraform::BackgroundTerraform;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually};
+use crate::harness::rng::SeededRng;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// Of a saved plan, so that every moment falls into the changes themselves.
-const APPLY: [&str; 4] = ["apply", "-input=false", "-no-color", "saved.plan"];
-const PLAN: [&str; 5] = ["plan", "-input=false", "-no-color", "-refresh=false", "-out=saved.plan"];
+const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-input=false", "-no-color", "saved.plan"];
+const PLAN_ARGUMENTS: [&str; 5] = ["plan", "-input=false", "-no-color", "-refresh=false", "-out=saved.plan"];
 // The resources were just read, so skip the refresh.
-const DESTROY: [&str; 5] = [
+const DESTROY_ARGUMENTS: [&str; 5] = [
     "destroy",
     "-auto-approve",
     "-input=false",
@@ -26,64 +26,70 @@ const DESTROY: [&str; 5] = [
     "-refresh=false",
 ];
 /// At how many moments it is interrupted without `TRIALS`: one in each of so many equal parts of an apply.
-const MOMENTS: u32 = 2;
+const DEFAULT_INTERRUPTION_COUNT: u32 = 2;
 
 /// An apply of a saved plan that was interrupted.
-struct Interrupted {
-    first: Output,
-    after: Duration,
+struct InterruptedApply {
+    output: Output,
+    interrupted_after: Duration,
 }
 
 /// Runs an apply and interrupts it at `fraction` of the time that it takes, `whole`; an apply that is over by then says how long it
 /// really takes, and another one is interrupted.
-fn interrupted(
+fn interrupt_apply(
     lab: &Lab,
     terraform: &Terraform,
     whole: &mut Duration,
     fraction: f64,
-    interrupt: &impl Fn(&Lab, &mut Running) -> Result<()>,
-) -> Result<Interrupted> {
+    interrupt: &impl Fn(&Lab, &mut BackgroundTerraform) -> Result<()>,
+) -> Result<InterruptedApply> {
     loop {
-        terraform.run(&PLAN)?.ok()?;
+        terraform.run(&PLAN_ARGUMENTS)?.ok()?;
         let start = Instant::now();
-        let mut running = terraform.start(&APPLY)?;
-        let after = whole.mul_f64(fraction);
-        while start.elapsed() < after && !running.ended()? {
+        let mut running = terraform.start_in_background(&APPLY_ARGUMENTS)?;
+        let interrupted_after = whole.mul_f64(fraction);
+        while start.elapsed() < interrupted_after && !running.has_ended()? {
             std::thread::sleep(Duration::from_millis(5));
         }
-        if !running.ended()? {
+        if !running.has_ended()? {
             // It may end in this very moment.
             interrupt(lab, &mut running).ok();
-            let first = running.wait()?;
-            return Ok(Interrupted { first, after });
+            let output = running.wait()?;
+            return Ok(InterruptedApply {
+                output,
+                interrupted_after,
+            });
         }
         *whole = start.elapsed().min(whole.mul_f64(0.95));
         running.wait()?.ok()?;
-        terraform.run(&DESTROY)?.ok()?;
+        terraform.run(&DESTROY_ARGUMENTS)?.ok()?;
     }
 }
 
 /// Interrupts applies at all [`Moments`]; each time the next apply has to end in one cluster.
-fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
-    lab.wan_everywhere(Delay::ms(5.0))?;
+fn check_interrupted_applies_converge(
+    name: &str,
+    interrupt: impl Fn(&Lab, &mut BackgroundTerraform) -> Result<()>,
+) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;
+    lab.set_all_link_delays(Delay::ms(5.0))?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(
-        &Configuration::new(&lab, &HOSTS, CHOSEN)?
-            .member("on_destroy", quoted("delete_data"))
+    terraform.write_config_and_init(
+        &Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?
+            .with_member("on_destroy", hcl_string("delete_data"))
             .render(),
     )?;
-    terraform.run(&PLAN)?.ok()?;
+    terraform.run(&PLAN_ARGUMENTS)?.ok()?;
     let start = Instant::now();
-    terraform.run(&APPLY)?.ok()?;
+    terraform.run(&APPLY_ARGUMENTS)?.ok()?;
     let mut whole = start.elapsed();
-    terraform.run(&DESTROY)?.ok()?;
+    terraform.run(&DESTROY_ARGUMENTS)?.ok()?;
 
     let moments: u32 = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
-        Err(_) => MOMENTS,
+        Err(_) => DEFAULT_INTERRUPTION_COUNT,
     };
-    let mut chance = Chance::new();
+    let mut chance = SeededRng::new();
     let seed = chance.seed();
     eprintln!("{name}: ACCEPTANCE_SEED={seed}, an apply takes {whole:?}");
     let (mut tried, mut cut_short) = (0, 0);
@@ -93,21 +99,24 @@ fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -
         tried += 1;
         let fraction = (f64::from(part) + chance.fraction()) / f64::from(moments);
         let begun = Instant::now();
-        let Interrupted { first, after } = interrupted(&lab, &terraform, &mut whole, fraction, &interrupt)?;
-        let noticed = !first.success();
+        let InterruptedApply {
+            output,
+            interrupted_after,
+        } = interrupt_apply(&lab, &terraform, &mut whole, fraction, &interrupt)?;
+        let noticed = !output.success();
         cut_short += u32::from(noticed);
         let what = || {
             format!(
-                "ACCEPTANCE_SEED={seed}: interrupted after {after:?} of {whole:?}; the interrupted apply said:\n{}{}",
-                first.stdout, first.stderr
+                "ACCEPTANCE_SEED={seed}: interrupted after {interrupted_after:?} of {whole:?}; the interrupted apply said:\n{}{}",
+                output.stdout, output.stderr
             )
         };
         terraform.apply().with_context(what)?;
-        one_cluster(&lab, &HOSTS).with_context(what)?;
-        terraform.nothing_to_do().with_context(what)?;
-        terraform.run(&DESTROY)?.ok().with_context(what)?;
+        assert_one_cluster(&lab, &HOSTS).with_context(what)?;
+        terraform.assert_empty_plan().with_context(what)?;
+        terraform.run(&DESTROY_ARGUMENTS)?.ok().with_context(what)?;
         eprintln!(
-            "{name}: interrupted after {after:.2?} of {whole:.2?}, {}; all in {:.1?}",
+            "{name}: interrupted after {interrupted_after:.2?} of {whole:.2?}, {}; all in {:.1?}",
             if noticed { "cut short" } else { "carried on" },
             begun.elapsed()
         );
@@ -118,30 +127,30 @@ fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -
 }
 
 #[test]
-fn the_provider_is_killed() -> Result<()> {
-    converges("int-kill", |_, running| running.kill_provider())
+fn an_apply_converges_after_the_provider_is_killed() -> Result<()> {
+    check_interrupted_applies_converge("int-kill", |_, running| running.kill_provider())
 }
 
 #[test]
 #[ignore = "by name: tests/slow interruptions"]
-fn the_ssh_connections_are_cut() -> Result<()> {
-    converges("int-ssh", |lab, _| {
-        HOSTS.iter().try_for_each(|host| lab.cut_ssh(host).map(drop))
+fn an_apply_converges_after_the_ssh_connections_are_cut() -> Result<()> {
+    check_interrupted_applies_converge("int-ssh", |lab, _| {
+        HOSTS.iter().try_for_each(|host| lab.kill_ssh_sessions(host).map(drop))
     })
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn ctrl_c_ends_within_ten_seconds_with_state() -> Result<()> {
-    let lab = Builder::standard(&prefix("int-ctrlc")).only(&HOSTS).up()?;
-    lab.wan_everywhere(Delay::ms(50.0))?;
+fn ctrl_c_ends_an_apply_within_ten_seconds_and_saves_the_state() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("int-ctrlc")).only_hosts(&HOSTS).start()?;
+    lab.set_all_link_delays(Delay::ms(50.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &HOSTS, CHOSEN)?.render())?;
-    let mut running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.render())?;
+    let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("the apply is in the middle", || {
         Ok(lab.exec("a1", "test -e /etc/etcd/main/token")?.success())
     })?;
-    ensure!(!running.ended()?, "the apply ended before it could be interrupted");
+    ensure!(!running.has_ended()?, "the apply ended before it could be interrupted");
     running.interrupt()?;
     let pressed = Instant::now();
     let said = running.wait()?;
@@ -154,5 +163,5 @@ fn ctrl_c_ends_within_ten_seconds_with_state() -> Result<()> {
         .map_or(0, Vec::len);
     ensure!(resources > 0, "the state is empty");
     terraform.apply()?;
-    one_cluster(&lab, &HOSTS).map(drop)
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }

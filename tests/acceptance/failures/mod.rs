@@ -1,6 +1,6 @@
 //! Servers, networks and applies that fail.
 
-mod blind;
+mod all_unreachable;
 pub(crate) mod dead_server;
 mod faults;
 pub(crate) mod half_open;

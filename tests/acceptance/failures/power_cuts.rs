@@ -3,109 +3,111 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, FileSystem, Lab, System, Trait, cache_folder};
+use etcd_lab::{FileSystem, HostQuirk, Lab, LabSpec, System, cache_dir};
 
 use crate::bootstrap::binaries::FileServer;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{ctl, eventually, nothing_left, on, one_cluster, status, within};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::observe::{
+    assert_no_leftovers, assert_one_cluster, eventually, member_status, run_etcdctl, run_on, wait_until,
+};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 /// The quorum needs both, so neither file system can hide the other's losses.
 const HOSTS: [&str; 2] = ["a1", "b1"];
-const OLD: &str = "3.5.30";
-const NEW: &str = "3.6.16";
+const OLD_VERSION: &str = "3.5.30";
+const NEW_VERSION: &str = "3.6.16";
 
-fn on_disks(name: &str) -> Builder {
-    let lab = Builder::standard(&prefix(name)).only(&HOSTS);
-    lab.disk("a1", FileSystem::Ext4).disk("b1", FileSystem::Xfs)
+fn lab_with_disks(name: &str) -> LabSpec {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS);
+    lab.with_disk("a1", FileSystem::Ext4).with_disk("b1", FileSystem::Xfs)
 }
 
 /// Cuts the power of all hosts at once, and boots them again.
-pub(crate) fn cut(lab: &Lab) -> Result<()> {
+pub(crate) fn power_cycle_all(lab: &Lab) -> Result<()> {
     lab.power_off_together(&lab.hosts())?;
     lab.power_on_together(&lab.hosts())
 }
 
 /// Has the disks hold everything so far, as they do some time after an apply.
-pub(crate) fn settle(lab: &Lab) -> Result<()> {
+pub(crate) fn sync_all_disks(lab: &Lab) -> Result<()> {
     lab.hosts()
         .into_iter()
-        .try_for_each(|host| on(lab, host, "sync -f /").map(drop))
+        .try_for_each(|host| run_on(lab, host, "sync -f /").map(drop))
 }
 
 /// Waits until these members are one cluster, and returns its ID. Nothing but their servers may have started them.
-pub(crate) fn comes_back(lab: &Lab, hosts: &[&str]) -> Result<u64> {
+pub(crate) fn wait_for_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     let mut id = 0;
-    within("the cluster comes back", Duration::from_secs(120), || {
-        id = one_cluster(lab, hosts)?;
+    wait_until("the cluster comes back", Duration::from_secs(120), || {
+        id = assert_one_cluster(lab, hosts)?;
         Ok(true)
     })?;
     Ok(id)
 }
 
 /// The cluster comes back from a cut by itself, with its last write, and a plan finds everything as the apply left it.
-fn outlasts_a_cut(lab: &Lab, terraform: &Terraform) -> Result<()> {
-    let id = status(lab, "a1")?.cluster_id;
-    ctl(lab, "a1", "put last write")?;
-    cut(lab)?;
-    ensure!(comes_back(lab, &HOSTS)? == id, "it is another cluster");
-    ensure!(ctl(lab, "b1", "get --print-value-only last")? == "write");
-    terraform.nothing_to_do()
+fn assert_survives_power_cut(lab: &Lab, terraform: &Terraform) -> Result<()> {
+    let id = member_status(lab, "a1")?.cluster_id;
+    run_etcdctl(lab, "a1", "put last write")?;
+    power_cycle_all(lab)?;
+    ensure!(wait_for_cluster(lab, &HOSTS)? == id, "it is another cluster");
+    ensure!(run_etcdctl(lab, "b1", "get --print-value-only last")? == "write");
+    terraform.assert_empty_plan()
 }
 
 fn bootstrap_cluster<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Terraform<'a>> {
     let terraform = Terraform::new(lab, "1.15")?;
-    terraform.configure(&configuration.render())?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
     Ok(terraform)
 }
 
-fn with_a_link(lab: &Lab) -> Result<Configuration> {
-    let configuration = Configuration::new(lab, &HOSTS, NEW)?;
+fn config_with_link(lab: &Lab) -> Result<Configuration> {
+    let configuration = Configuration::new(lab, &HOSTS, NEW_VERSION)?;
     Ok(configuration
-        .server("b1", "outbound_only", "true")
-        .server("b1", "peer_port", "2390"))
+        .with_server("b1", "outbound_only", "true")
+        .with_server("b1", "peer_port", "2390"))
 }
 
 #[test]
 fn a_bootstrap_and_a_destroy_outlast_a_cut() -> Result<()> {
-    let lab = on_disks("cut-founded").up()?;
-    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?;
-    outlasts_a_cut(&lab, &terraform)?;
+    let lab = lab_with_disks("cut-founded").start()?;
+    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW_VERSION)?)?;
+    assert_survives_power_cut(&lab, &terraform)?;
     terraform.destroy()?;
-    cut(&lab)?;
-    nothing_left(&lab)
+    power_cycle_all(&lab)?;
+    assert_no_leftovers(&lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_change_of_config_outlasts_a_cut() -> Result<()> {
-    let lab = on_disks("cut-config").up()?;
-    let configuration = Configuration::new(&lab, &HOSTS, NEW)?;
+    let lab = lab_with_disks("cut-config").start()?;
+    let configuration = Configuration::new(&lab, &HOSTS, NEW_VERSION)?;
     let terraform = bootstrap_cluster(&lab, &configuration)?;
-    settle(&lab)?;
-    let changed = configuration.member("config", r#"{ "snapshot-count" = "20000" }"#);
-    terraform.write("main.tf", &changed.render())?;
+    sync_all_disks(&lab)?;
+    let changed = configuration.with_member("config", r#"{ "snapshot-count" = "20000" }"#);
+    terraform.write_file("main.tf", &changed.render())?;
     terraform.apply()?;
-    outlasts_a_cut(&lab, &terraform)
+    assert_survives_power_cut(&lab, &terraform)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
-    let lab = on_disks("cut-upgrade").up()?;
-    let archive = FileServer::start(&lab, "a1", NEW)?;
-    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, OLD)?)?;
-    settle(&lab)?;
-    let folder = cache_folder().join("etcd/3.7.3").display().to_string();
-    let uploaded = format!("{{ upload = {} }}", quoted(&folder));
-    for (version, binary) in [(NEW, archive.binary()?), ("3.7.3", uploaded)] {
-        let upgraded = Configuration::new(&lab, &HOSTS, version)?.member("binary", binary);
-        terraform.write("main.tf", &upgraded.render())?;
+    let lab = lab_with_disks("cut-upgrade").start()?;
+    let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;
+    let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, OLD_VERSION)?)?;
+    sync_all_disks(&lab)?;
+    let folder = cache_dir().join("etcd/3.7.3").display().to_string();
+    let uploaded = format!("{{ upload = {} }}", hcl_string(&folder));
+    for (version, binary) in [(NEW_VERSION, archive.binary_argument()?), ("3.7.3", uploaded)] {
+        let upgraded = Configuration::new(&lab, &HOSTS, version)?.with_member("binary", binary);
+        terraform.write_file("main.tf", &upgraded.render())?;
         terraform.apply()?;
-        outlasts_a_cut(&lab, &terraform).context(version)?;
-        ensure!(status(&lab, "b1")?.version == version);
+        assert_survives_power_cut(&lab, &terraform).context(version)?;
+        ensure!(member_status(&lab, "b1")?.version == version);
     }
     Ok(())
 }
@@ -113,46 +115,54 @@ fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn permits_outlast_a_cut_before_the_members_are_created() -> Result<()> {
-    let lab = on_disks("cut-permits").up()?;
+    let lab = lab_with_disks("cut-permits").start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &HOSTS, NEW)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &HOSTS, NEW_VERSION)?.render())?;
     let cluster = ["apply", "-target=etcd_cluster.main", "-auto-approve", "-input=false"];
     terraform.run(&cluster)?.ok()?;
-    let files = || HOSTS.map(|host| on(&lab, host, "cd /etc/etcd/main; cat token founding-permit /etc/hosts").ok());
+    let files = || HOSTS.map(|host| run_on(&lab, host, "cd /etc/etcd/main; cat token founding-permit /etc/hosts").ok());
     let before = files();
-    cut(&lab)?;
+    power_cycle_all(&lab)?;
     ensure!(files() == before, "{before:?} became {:?}", files());
     terraform.apply()?;
-    one_cluster(&lab, &HOSTS)?;
-    terraform.nothing_to_do()
+    assert_one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
-    let lab = on_disks("cut-links").up()?;
-    lab.give("b1", Trait::Busybox)?;
-    settle(&lab)?;
-    outlasts_a_cut(&lab, &bootstrap_cluster(&lab, &with_a_link(&lab)?)?)
+    let lab = lab_with_disks("cut-links").start()?;
+    lab.apply_quirk("b1", HostQuirk::Busybox)?;
+    sync_all_disks(&lab)?;
+    assert_survives_power_cut(&lab, &bootstrap_cluster(&lab, &config_with_link(&lab)?)?)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
-    let lab = on_disks("cut-systems").system("a1", System::OpenRc);
-    let lab = lab.system("b1", System::Debian13Uutils).up()?;
-    outlasts_a_cut(&lab, &bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW)?)?)
+    let lab = lab_with_disks("cut-systems").with_system("a1", System::OpenRc);
+    let lab = lab.with_system("b1", System::Debian13Uutils).start()?;
+    assert_survives_power_cut(
+        &lab,
+        &bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, NEW_VERSION)?)?,
+    )
 }
 
 /// Releases that synced nothing have left such files. Each round damages all servers, so no member is left to ask.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
-    let lab = Builder::standard(&prefix("cut-damage")).only(&HOSTS).up()?;
-    let archive = FileServer::start(&lab, "a1", NEW)?;
-    let terraform = bootstrap_cluster(&lab, &with_a_link(&lab)?.member("binary", archive.binary()?))?;
-    let id = one_cluster(&lab, &HOSTS)?;
-    ctl(&lab, "a1", "put last write")?;
+    let lab = LabSpec::standard(&lab_prefix("cut-damage"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;
+    let terraform = bootstrap_cluster(
+        &lab,
+        &config_with_link(&lab)?.with_member("binary", archive.binary_argument()?),
+    )?;
+    let id = assert_one_cluster(&lab, &HOSTS)?;
+    run_etcdctl(&lab, "a1", "put last write")?;
     // The damage, and whether the guard is left to refuse the start.
     let rounds = [
         ("-s 0 etcd.yaml", true),
@@ -167,7 +177,7 @@ fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
     ];
     for (damage, refuses) in rounds {
         for host in HOSTS {
-            on(
+            run_on(
                 &lab,
                 host,
                 &format!("systemctl stop etcd-main; cd /etc/etcd/main; truncate {damage}"),
@@ -180,16 +190,16 @@ fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
             eventually("sshd answers", || Ok(lab.ssh("admin", host, "true")?.success()))?;
         }
         if refuses {
-            let ended = || on(&lab, "a1", "systemctl show -p ExecMainStatus --value etcd-main");
-            within("the guard refuses", Duration::from_secs(60), || Ok(ended()? == "78")).context(damage)?;
+            let ended = || run_on(&lab, "a1", "systemctl show -p ExecMainStatus --value etcd-main");
+            wait_until("the guard refuses", Duration::from_secs(60), || Ok(ended()? == "78")).context(damage)?;
         }
         terraform.apply().context(damage)?;
         ensure!(
-            comes_back(&lab, &HOSTS).context(damage)? == id,
+            wait_for_cluster(&lab, &HOSTS).context(damage)? == id,
             "{damage}: it is another cluster"
         );
-        ensure!(ctl(&lab, "b1", "get --print-value-only last")? == "write");
-        terraform.nothing_to_do().context(damage)?;
+        ensure!(run_etcdctl(&lab, "b1", "get --print-value-only last")? == "write");
+        terraform.assert_empty_plan().context(damage)?;
     }
     Ok(())
 }

@@ -3,26 +3,28 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab, System, Trait};
+use etcd_lab::{Delay, HostQuirk, Lab, LabSpec, System};
 
-use super::half_open::HANG_UP;
-use crate::data::scarcity::{FILL, SHORT_LOG};
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::WITH_ANY_SOURCE;
-use crate::harness::outside::{ctl, eventually, nothing_left, on, started, to_lead, within};
-use crate::harness::scene::Scene;
+use super::half_open::CLOSE_STALE_CONNECTIONS_SCRIPT;
+use crate::data::low_resources::{FILL_DATABASE_COMMANDS, SHORT_LOG_CONFIG};
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::VERSION_WITH_ANY_SOURCE;
+use crate::harness::fixture::ClusterFixture;
+use crate::harness::observe::{
+    assert_no_leftovers, eventually, member_start_times, move_leader_to, run_etcdctl, run_on, wait_until,
+};
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const UNIT: &str = "etcd-reconnect@main.service";
-pub(crate) const SWITCH: &str = "close_silent_connections";
-const NOT_CLOSED: &str = "silent-connections-not-closed";
+const RECONNECT_UNIT: &str = "etcd-reconnect@main.service";
+pub(crate) const RECONNECT_ATTRIBUTE: &str = "close_silent_connections";
+const NOT_CLOSED_CODE: &str = "silent-connections-not-closed";
 /// Without the service, a member needs longer than this.
-pub(crate) const SOONER_THAN_LINUX: Duration = Duration::from_secs(60);
+pub(crate) const MAX_RECONNECT_TIME: Duration = Duration::from_secs(60);
 
 /// Has the NAT of the host's site forget its connections. Returns the time until `write` succeeds.
-pub(crate) fn after_nat_forgets(
+pub(crate) fn time_recovery_from_nat_loss(
     lab: &Lab,
     host: &str,
     patience: Duration,
@@ -32,95 +34,108 @@ pub(crate) fn after_nat_forgets(
     lab.forget_connections(&lab.spec().site_of(host)?)?;
     let began = Instant::now();
     ensure!(write().is_err(), "the NAT of {host} has forgotten nothing");
-    within("the member accepts writes again", patience, || write().map(|_| true))?;
+    wait_until("the member accepts writes again", patience, || write().map(|_| true))?;
     Ok(began.elapsed())
 }
 
-pub(crate) fn put(lab: &Lab, host: &str) -> Result<String> {
-    ctl(lab, host, "--command-timeout=1s put back yes")
+pub(crate) fn write_test_key(lab: &Lab, host: &str) -> Result<String> {
+    run_etcdctl(lab, host, "--command-timeout=1s put back yes")
 }
 
-fn heals(lab: &Lab, host: &str) -> Result<()> {
-    let took = after_nat_forgets(lab, host, SOONER_THAN_LINUX, || put(lab, host))?;
+fn assert_member_reconnects(lab: &Lab, host: &str) -> Result<()> {
+    let took = time_recovery_from_nat_loss(lab, host, MAX_RECONNECT_TIME, || write_test_key(lab, host))?;
     eprintln!("{host} accepts writes {took:.1?} after its NAT has forgotten");
     Ok(())
 }
 
-fn has_service(lab: &Lab, host: &str) -> Result<bool> {
+fn reconnect_service_runs(lab: &Lab, host: &str) -> Result<bool> {
     Ok(lab.exec(host, "pgrep -u etcd_reconnect")?.success())
 }
 
 #[test]
-fn a_member_reconnects_by_itself_and_the_switch_restarts_none() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect")).only(&HOSTS).up()?;
-    let on_by_default = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
-    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &on_by_default)?.terraform;
-    let before = started(&lab, &HOSTS)?;
-    to_lead(&lab, &HOSTS, "b1")?;
-    heals(&lab, "a1")?;
+fn a_member_reconnects_by_itself_and_toggling_the_service_restarts_none() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("reconnect")).only_hosts(&HOSTS).start()?;
+    let on_by_default = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let terraform = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &on_by_default)?.terraform;
+    let before = member_start_times(&lab, &HOSTS)?;
+    move_leader_to(&lab, &HOSTS, "b1")?;
+    assert_member_reconnects(&lab, "a1")?;
     let read = "setpriv --reuid=etcd_reconnect --regid=etcd_reconnect --init-groups ls /etc/etcd/main";
     ensure!(lab.exec("a1", read)?.stderr.contains("Permission denied"));
 
-    terraform.converge(&on_by_default.clone().cluster(SWITCH, "false").render())?;
+    terraform.converge(
+        &on_by_default
+            .clone()
+            .with_cluster(RECONNECT_ATTRIBUTE, "false")
+            .render(),
+    )?;
     for host in HOSTS {
         let left = lab.exec(host, "find /etc -name '*reconnect*'; getent passwd etcd_reconnect")?;
-        ensure!(left.stdout.is_empty() && !has_service(&lab, host)?, "{left:?}");
+        ensure!(
+            left.stdout.is_empty() && !reconnect_service_runs(&lab, host)?,
+            "{left:?}"
+        );
     }
     terraform.converge(&on_by_default.render())?;
-    ensure!(has_service(&lab, "a1")?);
-    ensure!(started(&lab, &HOSTS)? == before, "a member was restarted");
+    ensure!(reconnect_service_runs(&lab, "a1")?);
+    ensure!(member_start_times(&lab, &HOSTS)? == before, "a member was restarted");
     terraform.destroy()?;
-    nothing_left(&lab)
+    assert_no_leftovers(&lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect-rc"))
-        .only(&HOSTS)
-        .system("a1", System::OpenRc)
-        .up()?;
-    lab.give("a1", Trait::Busybox)?;
-    let scene = Scene::bootstrap_with_version(&lab, &HOSTS, WITH_ANY_SOURCE)?;
+    let lab = LabSpec::standard(&lab_prefix("reconnect-rc"))
+        .only_hosts(&HOSTS)
+        .with_system("a1", System::OpenRc)
+        .start()?;
+    lab.apply_quirk("a1", HostQuirk::Busybox)?;
+    let scene = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
     let writer = Writer::start(&lab, &HOSTS)?;
-    to_lead(&lab, &HOSTS, "a1")?;
-    heals(&lab, "a1")?;
+    move_leader_to(&lab, &HOSTS, "a1")?;
+    assert_member_reconnects(&lab, "a1")?;
     lab.reboot("a1")?;
-    to_lead(&lab, &HOSTS, "b1")?;
-    heals(&lab, "a1")?;
-    writer.stop()?.nothing_lost()?;
-    scene.terraform.nothing_to_do()?;
+    move_leader_to(&lab, &HOSTS, "b1")?;
+    assert_member_reconnects(&lab, "a1")?;
+    writer.stop()?.assert_nothing_lost()?;
+    scene.terraform.assert_empty_plan()?;
     scene.terraform.destroy()?;
-    nothing_left(&lab)
+    assert_no_leftovers(&lab)
 }
 
 /// IPv6 has no NAT here, so a1's own firewall loses the connections that it has.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_reconnects_over_ipv6() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect-6"))
-        .only(&HOSTS)
+    let lab = LabSpec::standard(&lab_prefix("reconnect-6"))
+        .only_hosts(&HOSTS)
         .dual_stack()
-        .up()?;
-    let mut configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
+        .start()?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
     for host in HOSTS {
         let addresses = lab.ipv6(host)?.context("no IPv6 addresses")?;
         configuration = configuration
-            .server(host, "private_address", quoted(&addresses.private.to_string()))
-            .server(host, "public_address", quoted(&addresses.public.to_string()));
+            .with_server(host, "private_address", hcl_string(&addresses.private.to_string()))
+            .with_server(host, "public_address", hcl_string(&addresses.public.to_string()));
     }
-    let _scene = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration)?;
-    to_lead(&lab, &HOSTS, "b1")?;
+    let _scene = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &configuration)?;
+    move_leader_to(&lab, &HOSTS, "b1")?;
     let forget = r#"set -e
         pairs=$(ss -6Htn state established '( sport = :2380 or dport = :2380 )' | awk '{ sub(/.*:/, "", $3); sub(/.*:/, "", $4); print $3 " . " $4 "," }')
         nft "table ip6 forgot {
             chain in { type filter hook input priority 0; tcp dport . tcp sport { $pairs } drop; }
             chain out { type filter hook postrouting priority 0; tcp sport . tcp dport { $pairs } drop; }
         }""#;
-    on(&lab, "a1", forget)?;
+    run_on(&lab, "a1", forget)?;
     let began = Instant::now();
-    ensure!(put(&lab, "a1").is_err(), "the firewall has forgotten nothing");
-    within("a1 accepts writes", SOONER_THAN_LINUX, || put(&lab, "a1").map(|_| true))?;
+    ensure!(
+        write_test_key(&lab, "a1").is_err(),
+        "the firewall has forgotten nothing"
+    );
+    wait_until("a1 accepts writes", MAX_RECONNECT_TIME, || {
+        write_test_key(&lab, "a1").map(|_| true)
+    })?;
     eprintln!(
         "a1 accepts writes {:.1?} after its firewall has forgotten",
         began.elapsed()
@@ -129,8 +144,8 @@ fn a_member_reconnects_over_ipv6() -> Result<()> {
 }
 
 /// For each connection of a1 that this filter of `ss` selects: how many bytes it has sent, and for how many ms it has received nothing.
-fn connections(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
-    let text = on(lab, "a1", &format!("ss -HtniO state established '{filter}'"))?;
+fn connection_counters(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
+    let text = run_on(lab, "a1", &format!("ss -HtniO state established '{filter}'"))?;
     let number = |line: &str, key: &str| {
         let value = line.split_whitespace().find_map(|word| word.strip_prefix(key));
         value.and_then(|value| value.parse().ok()).unwrap_or(0)
@@ -142,33 +157,35 @@ fn connections(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
 }
 
 /// Longer than the limit of 7 s and two rounds of the service.
-const LOOKED_AT_MS: u64 = 12_000;
+const IDLE_OBSERVATION_MS: u64 = 12_000;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn idle_connections_of_other_programs_to_the_peer_port_survive() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect-other")).only(&["a1", "a2"]).up()?;
-    let _scene = Scene::bootstrap_with_version(&lab, &["a1"], WITH_ANY_SOURCE)?;
-    on(
+    let lab = LabSpec::standard(&lab_prefix("reconnect-other"))
+        .only_hosts(&["a1", "a2"])
+        .start()?;
+    let _scene = ClusterFixture::bootstrap_with_version(&lab, &["a1"], VERSION_WITH_ANY_SOURCE)?;
+    run_on(
         &lab,
         "a2",
         "systemd-run -q systemd-socket-activate --accept --listen=2380 sleep 600",
     )?;
     eventually("a2 listens", || {
-        Ok(!on(&lab, "a2", "ss -Hltn sport = :2380")?.is_empty())
+        Ok(!run_on(&lab, "a2", "ss -Hltn sport = :2380")?.is_empty())
     })?;
     let far = lab.private_address("a2")?;
     for (user, port) in [("root", 40001), ("nobody", 40002), ("etcd-main", 40003)] {
-        on(
+        run_on(
             &lab,
             "a1",
             &format!("systemd-run -q --uid={user} nc -d -p {port} {far} 2380"),
         )?;
     }
     eventually("only the connection of etcd's user is closed", || {
-        let others = connections(&lab, "( sport = :40001 or sport = :40002 )")?;
-        let is_old = others.len() == 2 && others.iter().all(|(_, idle)| *idle > LOOKED_AT_MS);
-        Ok(is_old && on(&lab, "a1", "journalctl -t etcd-reconnect")?.contains(":40003 to"))
+        let others = connection_counters(&lab, "( sport = :40001 or sport = :40002 )")?;
+        let is_old = others.len() == 2 && others.iter().all(|(_, idle)| *idle > IDLE_OBSERVATION_MS);
+        Ok(is_old && run_on(&lab, "a1", "journalctl -t etcd-reconnect")?.contains(":40003 to"))
     })
 }
 
@@ -184,22 +201,26 @@ impl Drop for FrozenDisk<'_> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect-disk")).only(&HOSTS).up()?;
-    lab.slow_disk("c1", "/var/lib/etcd", 100_000)?;
-    let configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?.member("config", SHORT_LOG);
-    let scene = Scene::bootstrap_with_config(&lab, &HOSTS, &configuration.cluster("election_timeout", "1000"))?;
-    to_lead(&lab, &HOSTS, "a1")?;
-    on(&lab, "c1", "systemctl stop etcd-main")?;
-    ctl(&lab, "a1", FILL)?;
+    let lab = LabSpec::standard(&lab_prefix("reconnect-disk"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    lab.mount_slow_disk("c1", "/var/lib/etcd", 100_000)?;
+    let configuration =
+        Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?.with_member("config", SHORT_LOG_CONFIG);
+    let scene =
+        ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &configuration.with_cluster("election_timeout", "1000"))?;
+    move_leader_to(&lab, &HOSTS, "a1")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main")?;
+    run_etcdctl(&lab, "a1", FILL_DATABASE_COMMANDS)?;
     let far = lab.public_address("c1")?.context("no address")?;
     let slow = format!(
         "set -e; tc qdisc add dev eth0 root handle 1: htb; tc class add dev eth0 parent 1: classid 1:1 htb rate 8mbit
         tc filter add dev eth0 parent 1: protocol ip u32 match ip dst {far} flowid 1:1"
     );
-    on(&lab, "a1", &slow)?;
-    on(&lab, "c1", "systemctl start --no-block etcd-main")?;
+    run_on(&lab, "a1", &slow)?;
+    run_on(&lab, "c1", "systemctl start --no-block etcd-main")?;
     let transfer = || -> Result<Option<u64>> {
-        let all = connections(&lab, &format!("dst {far}:2380"))?;
+        let all = connection_counters(&lab, &format!("dst {far}:2380"))?;
         Ok(all
             .into_iter()
             .find(|(sent, _)| *sent > 1_000_000)
@@ -207,61 +228,73 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     };
     eventually("the transfer begins", || Ok(transfer()?.is_some()))?;
     let frozen = FrozenDisk(&lab);
-    on(&lab, "c1", "fsfreeze --freeze /var/lib/etcd")?;
-    on(&lab, "a1", "tc qdisc del dev eth0 root")?;
+    run_on(&lab, "c1", "fsfreeze --freeze /var/lib/etcd")?;
+    run_on(&lab, "a1", "tc qdisc del dev eth0 root")?;
     // The probes of the closed window come ever more seldom. An apply that waits meanwhile runs its own script on both servers.
     let mut idle = Some(0);
     eventually("the transfer has been idle for long, or is gone", || {
-        on(&lab, "a1", HANG_UP)?;
-        on(&lab, "c1", HANG_UP)?;
+        run_on(&lab, "a1", CLOSE_STALE_CONNECTIONS_SCRIPT)?;
+        run_on(&lab, "c1", CLOSE_STALE_CONNECTIONS_SCRIPT)?;
         idle = transfer()?;
-        Ok(idle.is_none_or(|idle| idle > LOOKED_AT_MS))
+        Ok(idle.is_none_or(|idle| idle > IDLE_OBSERVATION_MS))
     })?;
     ensure!(idle.is_some(), "the transfer was cut");
     drop(frozen);
-    scene.is_whole()
+    scene.assert_healthy()
 }
 
 /// An `ss` that closes nothing, as on a kernel without `INET_DIAG_DESTROY`.
-const CANNOT_CLOSE: &str =
+const INSTALL_BROKEN_SS_SCRIPT: &str =
     "printf '#!/bin/sh\\n[ \"$1\" = -K ] || exec /bin/ss \"$@\"\\n' >/usr/local/sbin/ss; chmod 755 /usr/local/sbin/ss";
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> Result<()> {
-    let lab = Builder::standard(&prefix("reconnect-not")).only(&HOSTS).up()?;
-    on(&lab, "a1", "mv /bin/ss /bin/hidden")?;
-    on(&lab, "b1", CANNOT_CLOSE)?;
-    let configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
+    let lab = LabSpec::standard(&lab_prefix("reconnect-not"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    run_on(&lab, "a1", "mv /bin/ss /bin/hidden")?;
+    run_on(&lab, "b1", INSTALL_BROKEN_SS_SCRIPT)?;
+    let configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
     let terraform = crate::harness::terraform::Terraform::new(&lab, "1.15")?;
-    terraform.configure(&configuration.render())?;
-    let advice = ["not closed on a1", "iproute2", "tcp_retries2", SWITCH];
-    let said = terraform.coded("apply", &[])?.warned(NOT_CLOSED, &advice)?.text();
+    terraform.write_config_and_init(&configuration.render())?;
+    let advice = ["not closed on a1", "iproute2", "tcp_retries2", RECONNECT_ATTRIBUTE];
+    let said = terraform
+        .run_with_codes("apply", &[])?
+        .expect_warning(NOT_CLOSED_CODE, &advice)?
+        .flat_text();
     ensure!(said.matches("not closed on a1").count() == 1, "{said}");
-    on(&lab, "a1", "mv /bin/hidden /bin/ss")?;
-    to_lead(&lab, &HOSTS, "c1")?;
-    heals(&lab, "a1")?;
+    run_on(&lab, "a1", "mv /bin/hidden /bin/ss")?;
+    move_leader_to(&lab, &HOSTS, "c1")?;
+    assert_member_reconnects(&lab, "a1")?;
 
     // c1 is a container that lacks the capability.
     let without = format!(
-        "mkdir /etc/systemd/system/{UNIT}.d; printf '[Service]\\nAmbientCapabilities=\\n' >/etc/systemd/system/{UNIT}.d/container.conf
-        systemctl daemon-reload; systemctl restart {UNIT}"
+        "mkdir /etc/systemd/system/{RECONNECT_UNIT}.d; printf '[Service]\\nAmbientCapabilities=\\n' >/etc/systemd/system/{RECONNECT_UNIT}.d/container.conf
+        systemctl daemon-reload; systemctl restart {RECONNECT_UNIT}"
     );
-    on(&lab, "c1", &without)?;
+    run_on(&lab, "c1", &without)?;
     lab.forget_connections("A")?;
     for host in ["b1", "c1"] {
         eventually("the service gives up", || {
-            Ok(lab.exec(host, &format!("systemctl is-failed {UNIT}"))?.success())
+            Ok(lab
+                .exec(host, &format!("systemctl is-failed {RECONNECT_UNIT}"))?
+                .success())
         })?;
     }
-    eventually("a1 is back", || put(&lab, "a1").map(|_| true))?;
+    eventually("a1 is back", || write_test_key(&lab, "a1").map(|_| true))?;
     let advice = ["not closed on b1", "not closed on c1", "INET_DIAG_DESTROY"];
-    let plan = terraform.coded("plan", &["-detailed-exitcode"])?;
-    ensure!(!plan.warned(NOT_CLOSED, &advice)?.text().contains("not closed on a1"));
-    terraform.converge(&configuration.member("tcp_retries2", "5").render())?;
-    let plan = terraform.coded("plan", &[])?.ok()?;
-    ensure!(!plan.warnings.contains(NOT_CLOSED), "{plan}");
-    on(&lab, "c1", &format!("rm -r /etc/systemd/system/{UNIT}.d"))?;
+    let plan = terraform.run_with_codes("plan", &["-detailed-exitcode"])?;
+    ensure!(
+        !plan
+            .expect_warning(NOT_CLOSED_CODE, &advice)?
+            .flat_text()
+            .contains("not closed on a1")
+    );
+    terraform.converge(&configuration.with_member("tcp_retries2", "5").render())?;
+    let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;
+    ensure!(!plan.warning_codes.contains(NOT_CLOSED_CODE), "{plan}");
+    run_on(&lab, "c1", &format!("rm -r /etc/systemd/system/{RECONNECT_UNIT}.d"))?;
     terraform.destroy().map(drop)
 }
 
@@ -269,38 +302,44 @@ fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> R
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_service_follows_the_cluster_and_waits_for_a_server_that_is_down() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix("reconnect-down")).only(&four).up()?;
-    lab.wan_everywhere(Delay::ms(5.0))?;
-    let three = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
-    let terraform = Scene::bootstrap_with_config(&lab, &HOSTS, &three.clone().cluster(SWITCH, "false"))?.terraform;
-    let before = started(&lab, &HOSTS)?;
+    let lab = LabSpec::standard(&lab_prefix("reconnect-down"))
+        .only_hosts(&four)
+        .start()?;
+    lab.set_all_link_delays(Delay::ms(5.0))?;
+    let three = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let terraform =
+        ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &three.clone().with_cluster(RECONNECT_ATTRIBUTE, "false"))?
+            .terraform;
+    let before = member_start_times(&lab, &HOSTS)?;
     lab.stop_sshd("c1")?;
-    terraform.write("main.tf", &three.render())?;
-    terraform.coded("apply", &[])?.ok()?;
-    ensure!(has_service(&lab, "a1")? && !has_service(&lab, "c1")?);
+    terraform.write_file("main.tf", &three.render())?;
+    terraform.run_with_codes("apply", &[])?.expect_success()?;
+    ensure!(reconnect_service_runs(&lab, "a1")? && !reconnect_service_runs(&lab, "c1")?);
     lab.start_sshd("c1")?;
     terraform.converge(&three.render())?;
-    ensure!(has_service(&lab, "c1")?);
+    ensure!(reconnect_service_runs(&lab, "c1")?);
 
     // As after an upgrade of the provider, the plan finds no service. Then the server goes down.
-    on(
+    run_on(
         &lab,
         "c1",
-        &format!("systemctl disable --now {UNIT}; rm /etc/systemd/system/{UNIT} /etc/etcd-reconnect/main"),
+        &format!(
+            "systemctl disable --now {RECONNECT_UNIT}; rm /etc/systemd/system/{RECONNECT_UNIT} /etc/etcd-reconnect/main"
+        ),
     )?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
     lab.stop_sshd("c1")?;
     terraform
-        .apply_elsewhere("saved")?
-        .warned("member-not-changed", &["c1"])?;
+        .apply_in_other_job("saved")?
+        .expect_warning("member-not-changed", &["c1"])?;
     lab.start_sshd("c1")?;
     terraform.converge(&three.render())?;
-    ensure!(has_service(&lab, "c1")?);
-    ensure!(started(&lab, &HOSTS)? == before, "a member was restarted");
+    ensure!(reconnect_service_runs(&lab, "c1")?);
+    ensure!(member_start_times(&lab, &HOSTS)? == before, "a member was restarted");
 
-    let grown = Configuration::new(&lab, &four, WITH_ANY_SOURCE)?.server("a2", "peer_port", "2390");
+    let grown = Configuration::new(&lab, &four, VERSION_WITH_ANY_SOURCE)?.with_server("a2", "peer_port", "2390");
     terraform.converge(&grown.render())?;
-    terraform.converge(&grown.cluster("election_timeout", "2500").render())?;
+    terraform.converge(&grown.with_cluster("election_timeout", "2500").render())?;
     let script = lab.read_file("c1", "/etc/etcd-reconnect/main")?;
     ensure!(
         script.contains("dport = :2390") && script.contains("limit=10000"),

@@ -6,24 +6,24 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, one_cluster};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{assert_one_cluster, run_etcdctl};
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const MINUTES: u64 = 30;
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const DEFAULT_MINUTES: u64 = 30;
 /// Each writes through every member, a write at a time: a round trip or two of 150 ms each.
-const WRITERS: usize = 2;
+const WRITER_COUNT: usize = 2;
 
 /// The term of all members: every election raises it.
-fn term(lab: &Lab) -> Result<u64> {
+fn highest_raft_term(lab: &Lab) -> Result<u64> {
     let mut terms = Vec::new();
-    for host in THREE {
-        let text = ctl(lab, host, "endpoint status -w json")?;
+    for host in THREE_HOSTS {
+        let text = run_etcdctl(lab, host, "endpoint status -w json")?;
         let value: serde_json::Value = serde_json::from_str(&text)?;
         terms.push(value[0]["Status"]["raftTerm"].as_u64().context("no term")?);
     }
@@ -31,26 +31,26 @@ fn term(lab: &Lab) -> Result<u64> {
 }
 
 /// How often a leader was elected in that time.
-fn elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duration) -> Result<u64> {
-    let lab = Builder::standard(&prefix(name)).only(&THREE).up()?;
-    lab.wan_everywhere(Delay::ms(75.0))?;
-    let mut configuration = Configuration::new(&lab, &THREE, VERSION)?;
+fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duration) -> Result<u64> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS).start()?;
+    lab.set_all_link_delays(Delay::ms(75.0))?;
+    let mut configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
     if let Some((heartbeat, election)) = timing {
         configuration = configuration
-            .cluster("heartbeat_interval", heartbeat.to_string())
-            .cluster("election_timeout", election.to_string());
+            .with_cluster("heartbeat_interval", heartbeat.to_string())
+            .with_cluster("election_timeout", election.to_string());
     }
-    let scene = Scene::bootstrap_with_config(&lab, &THREE, &configuration)?;
+    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &configuration)?;
     let cluster = scene.terraform.attributes("etcd_cluster.main")?;
-    lab.wan_everywhere(line)?;
-    let before = term(&lab)?;
-    let writers: Vec<Writer> = (0..WRITERS)
-        .map(|_| Writer::start(&lab, &THREE))
+    lab.set_all_link_delays(line)?;
+    let before = highest_raft_term(&lab)?;
+    let writers: Vec<Writer> = (0..WRITER_COUNT)
+        .map(|_| Writer::start(&lab, &THREE_HOSTS))
         .collect::<Result<_>>()?;
     let begun = Instant::now();
     // The time itself is what is tried here.
     std::thread::sleep(lasts);
-    let after = term(&lab)?;
+    let after = highest_raft_term(&lab)?;
     let mut text = format!(
         "{name}: heartbeat {} ms, election {} ms, {:.0} minutes: {} elections",
         cluster["heartbeat_interval"],
@@ -61,23 +61,23 @@ fn elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duratio
     let (mut acknowledged, mut pause) = (0, Duration::ZERO);
     for writer in writers {
         let written = writer.stop()?;
-        written.nothing_lost()?;
-        acknowledged += written.acknowledged;
+        written.assert_nothing_lost()?;
+        acknowledged += written.acknowledged_count;
         pause = pause.max(written.longest_pause.length);
     }
     text += &format!(", {acknowledged} writes, none lost, longest pause {pause:.1?}");
     eprintln!("{text}");
-    ensure!(one_cluster(&lab, &THREE)? == scene.cluster);
+    ensure!(assert_one_cluster(&lab, &THREE_HOSTS)? == scene.cluster_id);
     Ok(after - before)
 }
 
-fn compare(name: &str, line: Delay) -> Result<(u64, u64)> {
-    let minutes = std::env::var("STABILITY_MINUTES").map_or(Ok(MINUTES), |text| text.parse())?;
+fn compare_election_counts(name: &str, line: Delay) -> Result<(u64, u64)> {
+    let minutes = std::env::var("STABILITY_MINUTES").map_or(Ok(DEFAULT_MINUTES), |text| text.parse())?;
     let lasts = Duration::from_secs(60 * minutes);
     let (ours, own) = (format!("{name}-ours"), format!("{name}-own"));
     std::thread::scope(|scope| {
-        let ours = scope.spawn(move || elections(&ours, None, line, lasts));
-        let own = scope.spawn(move || elections(&own, Some((100, 1000)), line, lasts));
+        let ours = scope.spawn(move || count_elections(&ours, None, line, lasts));
+        let own = scope.spawn(move || count_elections(&own, Some((100, 1000)), line, lasts));
         let join = |thread: std::thread::ScopedJoinHandle<'_, Result<u64>>| {
             thread.join().map_err(|_| anyhow!("a thread panicked"))?
         };
@@ -87,8 +87,8 @@ fn compare(name: &str, line: Delay) -> Result<(u64, u64)> {
 
 #[test]
 #[ignore = "half an hour: run it by name with --ignored"]
-fn a_clean_line() -> Result<()> {
-    let (ours, _) = compare("clean", Delay::ms(75.0))?;
+fn elections_on_a_clean_line() -> Result<()> {
+    let (ours, _) = compare_election_counts("clean", Delay::ms(75.0))?;
     ensure!(
         ours == 0,
         "{ours} elections with the timing that follows from the round trips"
@@ -98,11 +98,11 @@ fn a_clean_line() -> Result<()> {
 
 #[test]
 #[ignore = "half an hour: run it by name with --ignored"]
-fn a_poor_line() -> Result<()> {
+fn elections_on_a_poor_line() -> Result<()> {
     let line = Delay {
         ms: 75.0,
         jitter_ms: 15.0,
         loss_percent: 1.0,
     };
-    compare("poor", line).map(drop)
+    compare_election_counts("poor", line).map(drop)
 }

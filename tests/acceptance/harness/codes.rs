@@ -7,73 +7,73 @@ use etcd_lab::Output;
 
 /// One command of Terraform's that has ended.
 #[derive(Debug)]
-pub(crate) struct Coded {
+pub(crate) struct CommandResult {
     pub output: Output,
-    pub errors: BTreeSet<String>,
-    pub warnings: BTreeSet<String>,
+    pub error_codes: BTreeSet<String>,
+    pub warning_codes: BTreeSet<String>,
 }
 
-impl Coded {
+impl CommandResult {
     pub(crate) fn new(output: Output, log: &str) -> Self {
-        let (mut errors, mut warnings) = (BTreeSet::new(), BTreeSet::new());
+        let (mut error_codes, mut warning_codes) = (BTreeSet::new(), BTreeSet::new());
         for line in log.lines().filter(|line| line.contains(": diagnostic: ")) {
             let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
             if let Some(code) = field("code=") {
                 match field("is_error=") {
-                    Some("true") => errors.insert(code.to_owned()),
-                    _ => warnings.insert(code.to_owned()),
+                    Some("true") => error_codes.insert(code.to_owned()),
+                    _ => warning_codes.insert(code.to_owned()),
                 };
             }
         }
         Self {
             output,
-            errors,
-            warnings,
+            error_codes,
+            warning_codes,
         }
     }
 
     /// All that Terraform printed, without its frames and line breaks.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn flat_text(&self) -> String {
         let words = self.output.stdout.split_whitespace();
         let words = words.chain(self.output.stderr.split_whitespace());
         words.filter(|word| !"╷│╵".contains(word)).collect::<Vec<_>>().join(" ")
     }
 
     /// Wants the command to have failed with this code, and its text to name these commands or attributes.
-    pub(crate) fn refused(self, code: &str, named: &[&str]) -> Result<Self> {
+    pub(crate) fn expect_refusal(self, code: &str, named: &[&str]) -> Result<Self> {
         ensure!(
-            !self.output.success() && self.errors.contains(code),
+            !self.output.success() && self.error_codes.contains(code),
             "no error {code}: {self}"
         );
-        self.names(named)
+        self.expect_mentions(named)
     }
 
     /// Wants the command to have succeeded with this warning, and its text to name these commands or attributes.
-    pub(crate) fn warned(self, code: &str, named: &[&str]) -> Result<Self> {
+    pub(crate) fn expect_warning(self, code: &str, named: &[&str]) -> Result<Self> {
         ensure!(
-            self.output.success() && self.warnings.contains(code),
+            self.output.success() && self.warning_codes.contains(code),
             "no success with the warning {code}: {self}"
         );
-        self.names(named)
+        self.expect_mentions(named)
     }
 
     /// Wants the command to have succeeded.
-    pub(crate) fn ok(self) -> Result<Self> {
+    pub(crate) fn expect_success(self) -> Result<Self> {
         ensure!(self.output.success(), "{self}");
         Ok(self)
     }
 
-    fn names(self, named: &[&str]) -> Result<Self> {
-        let text = self.text();
+    fn expect_mentions(self, named: &[&str]) -> Result<Self> {
+        let text = self.flat_text();
         ensure!(named.iter().all(|one| text.contains(one)), "no {named:?}: {self}");
         Ok(self)
     }
 }
 
-impl std::fmt::Display for Coded {
+impl std::fmt::Display for CommandResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Output { code, stdout, stderr } = &self.output;
-        let (errors, warnings) = (&self.errors, &self.warnings);
+        let (errors, warnings) = (&self.error_codes, &self.warning_codes);
         write!(
             f,
             "exit code {code}, errors {errors:?}, warnings {warnings:?}\n{stdout}{stderr}"

@@ -20,17 +20,17 @@ pub(crate) struct Configuration {
     /// Arguments of every `etcd_member`.
     pub member: BTreeMap<String, String>,
     /// The servers that have a member, if not all of them.
-    pub members: Option<Vec<String>>,
+    pub member_servers: Option<Vec<String>>,
     /// Whether there are a cluster and members at all, or servers alone.
     pub only_servers: bool,
 }
 
 /// The status of `etcd_cluster.main` after its members, as the output `status`.
-pub(crate) const STATUS: &str = "data \"etcd_cluster_status\" \"main\" {\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n\
+pub(crate) const STATUS_HCL: &str = "data \"etcd_cluster_status\" \"main\" {\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n\
     output \"status\" { value = data.etcd_cluster_status.main }\n";
 
 /// An HCL string.
-pub(crate) fn quoted(text: &str) -> String {
+pub(crate) fn hcl_string(text: &str) -> String {
     format!(
         "\"{}\"",
         text.replace('\\', "\\\\")
@@ -47,15 +47,15 @@ impl Configuration {
         for host in hosts {
             let site = lab.spec().site_of(host)?;
             let mut arguments = BTreeMap::from([
-                ("name".to_owned(), quoted(host)),
-                ("network".to_owned(), quoted(&site)),
+                ("name".to_owned(), hcl_string(host)),
+                ("network".to_owned(), hcl_string(&site)),
                 (
                     "private_address".to_owned(),
-                    quoted(&lab.private_address(host)?.to_string()),
+                    hcl_string(&lab.private_address(host)?.to_string()),
                 ),
             ]);
             if let Some(public) = lab.public_address(host)? {
-                arguments.insert("public_address".to_owned(), quoted(&public.to_string()));
+                arguments.insert("public_address".to_owned(), hcl_string(&public.to_string()));
             }
             servers.insert((*host).to_owned(), arguments);
         }
@@ -68,23 +68,26 @@ impl Configuration {
         Ok(Self {
             provider: BTreeMap::new(),
             ssh: pairs(&[
-                ("user", quoted("admin")),
-                ("private_key_file", quoted(&private_key_file().display().to_string())),
+                ("user", hcl_string("admin")),
+                (
+                    "private_key_file",
+                    hcl_string(&private_key_file().display().to_string()),
+                ),
                 (
                     "known_hosts_file",
-                    quoted(&lab.known_hosts_file().display().to_string()),
+                    hcl_string(&lab.known_hosts_file().display().to_string()),
                 ),
             ]),
             servers,
-            cluster: pairs(&[("name", quoted("main"))]),
+            cluster: pairs(&[("name", hcl_string("main"))]),
             member: pairs(&[
-                ("version", quoted(version)),
+                ("version", hcl_string(version)),
                 (
                     "binary",
-                    format!("{{ host_path = {} }}", quoted(&format!("/opt/etcd/{version}"))),
+                    format!("{{ host_path = {} }}", hcl_string(&format!("/opt/etcd/{version}"))),
                 ),
             ]),
-            members: None,
+            member_servers: None,
             only_servers: false,
         })
     }
@@ -97,18 +100,18 @@ impl Configuration {
 
     /// The same with members on these servers only.
     pub(crate) fn members_on(mut self, servers: &[&str]) -> Self {
-        self.members = Some(servers.iter().map(|server| (*server).to_owned()).collect());
+        self.member_servers = Some(servers.iter().map(|server| (*server).to_owned()).collect());
         self
     }
 
     /// Sets an argument of the provider's `ssh`.
-    pub(crate) fn ssh(mut self, name: &str, expression: impl Into<String>) -> Self {
+    pub(crate) fn with_ssh(mut self, name: &str, expression: impl Into<String>) -> Self {
         self.ssh.insert(name.into(), expression.into());
         self
     }
 
     /// Sets an argument of one server.
-    pub(crate) fn server(mut self, server: &str, name: &str, expression: impl Into<String>) -> Self {
+    pub(crate) fn with_server(mut self, server: &str, name: &str, expression: impl Into<String>) -> Self {
         self.servers
             .entry(server.into())
             .or_default()
@@ -117,25 +120,25 @@ impl Configuration {
     }
 
     /// Removes an argument of one server.
-    pub(crate) fn without(mut self, server: &str, name: &str) -> Self {
+    pub(crate) fn without_server_argument(mut self, server: &str, name: &str) -> Self {
         self.servers.entry(server.into()).or_default().remove(name);
         self
     }
 
     /// Sets an argument of the provider.
-    pub(crate) fn provider(mut self, name: &str, expression: impl Into<String>) -> Self {
+    pub(crate) fn with_provider(mut self, name: &str, expression: impl Into<String>) -> Self {
         self.provider.insert(name.into(), expression.into());
         self
     }
 
     /// Sets an argument of the cluster.
-    pub(crate) fn cluster(mut self, name: &str, expression: impl Into<String>) -> Self {
+    pub(crate) fn with_cluster(mut self, name: &str, expression: impl Into<String>) -> Self {
         self.cluster.insert(name.into(), expression.into());
         self
     }
 
     /// Sets an argument of every member.
-    pub(crate) fn member(mut self, name: &str, expression: impl Into<String>) -> Self {
+    pub(crate) fn with_member(mut self, name: &str, expression: impl Into<String>) -> Self {
         self.member.insert(name.into(), expression.into());
         self
     }
@@ -147,14 +150,14 @@ impl Configuration {
         let _ = writeln!(
             text,
             "provider \"etcd\" {{\n{}  ssh = {{\n{}  }}\n}}",
-            arguments(&self.provider, "  "),
-            arguments(&self.ssh, "    ")
+            render_arguments(&self.provider, "  "),
+            render_arguments(&self.ssh, "    ")
         );
         for (label, server) in &self.servers {
             let _ = writeln!(
                 text,
                 "resource \"etcd_server\" \"{label}\" {{\n{}}}",
-                arguments(server, "  ")
+                render_arguments(server, "  ")
             );
         }
         if self.only_servers {
@@ -166,15 +169,15 @@ impl Configuration {
             .map(|name| format!("{name} = etcd_server.{name}"))
             .collect();
         let all = || self.servers.keys().cloned().collect();
-        let members: Vec<String> = self.members.clone().unwrap_or_else(all);
-        let names: Vec<_> = members.iter().map(|name| quoted(name)).collect();
-        let cluster = arguments(&self.cluster, "  ");
+        let members: Vec<String> = self.member_servers.clone().unwrap_or_else(all);
+        let names: Vec<_> = members.iter().map(|name| hcl_string(name)).collect();
+        let cluster = render_arguments(&self.cluster, "  ");
         let _ = writeln!(
             text,
             "resource \"etcd_cluster\" \"main\" {{\n{cluster}  servers = {{ {} }}\n}}",
             servers.join(", ")
         );
-        let member = arguments(&self.member, "  ");
+        let member = render_arguments(&self.member, "  ");
         let _ = writeln!(
             text,
             "resource \"etcd_member\" \"this\" {{\n  for_each = toset([{}])\n  cluster = etcd_cluster.main\n  server = each.key\n{member}}}",
@@ -184,7 +187,7 @@ impl Configuration {
     }
 }
 
-fn arguments(all: &BTreeMap<String, String>, indent: &str) -> String {
+fn render_arguments(all: &BTreeMap<String, String>, indent: &str) -> String {
     all.iter().fold(String::new(), |text, (name, value)| {
         text + indent + name + " = " + value + "\n"
     })

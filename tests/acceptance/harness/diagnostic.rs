@@ -9,14 +9,14 @@ pub(crate) struct ErrorDiagnostic {
     /// The block, such as `etcd_server.a1`; empty for the provider's.
     pub address: String,
     /// The lines of the configuration that it points to.
-    pub code: String,
+    pub source_snippet: String,
     /// Summary and detail.
     pub text: String,
 }
 
 impl ErrorDiagnostic {
     /// The errors in what a Terraform with `-json` printed.
-    pub(crate) fn all(printed: &str) -> Vec<Self> {
+    pub(crate) fn parse_all(printed: &str) -> Vec<Self> {
         let lines = printed
             .lines()
             .filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -27,7 +27,7 @@ impl ErrorDiagnostic {
                 let diagnostic = &line["diagnostic"];
                 Self {
                     address: text(&diagnostic["address"]),
-                    code: text(&diagnostic["snippet"]["code"]),
+                    source_snippet: text(&diagnostic["snippet"]["code"]),
                     text: text(&diagnostic["summary"]) + "\n" + &text(&diagnostic["detail"]),
                 }
             })
@@ -35,8 +35,13 @@ impl ErrorDiagnostic {
     }
 
     /// Wants one of `complaints` to be about the attribute of the block at `address` and to have all of `words`.
-    pub(crate) fn expect(complaints: &[Self], address: &str, attribute: &str, words: &[&str]) -> Result<()> {
-        let points_to = |one: &Self| one.address == address && one.code.trim_start().starts_with(attribute);
+    pub(crate) fn assert_on_attribute(
+        complaints: &[Self],
+        address: &str,
+        attribute: &str,
+        words: &[&str],
+    ) -> Result<()> {
+        let points_to = |one: &Self| one.address == address && one.source_snippet.trim_start().starts_with(attribute);
         ensure!(
             complaints
                 .iter()

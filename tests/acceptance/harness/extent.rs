@@ -2,13 +2,13 @@
 
 /// How much of a long test runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Extent {
+pub(crate) enum TestExtent {
     /// Fewer members, cases or steps.
     Core,
     Full,
 }
 
-impl Extent {
+impl TestExtent {
     /// The one of these that belongs to this extent.
     pub(crate) fn pick<T>(self, core: T, full: T) -> T {
         match self {

@@ -7,10 +7,10 @@ use etcd_lab::Lab;
 
 /// The hosts, a set of lines each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fingerprint(Vec<(String, BTreeSet<String>)>);
+pub(crate) struct HostFingerprints(Vec<(String, BTreeSet<String>)>);
 
 // Leaves out the system's own writes: packages, timer states, the journal, sudo's marker, and useradd's backups and lock.
-const SCRIPT: &str = r#"
+const FINGERPRINT_SCRIPT: &str = r#"
 find_own() {
   find /etc /usr/local /var/lib /opt /home /root /run/etcd* /tmp /var/tmp -xdev \( -path /var/lib/dpkg -o -path /var/lib/apt \
     -o -path /var/lib/systemd -o -path /var/lib/private -o -path '/*/systemd-private-*' \
@@ -28,13 +28,13 @@ ss -Hltun | awk '{print "port", $1, $5}'
 pgrep -a etcd | sed 's/^/process /'
 "#;
 
-impl Fingerprint {
+impl HostFingerprints {
     /// Takes it of all of the lab's hosts that are on.
     pub(crate) fn take(lab: &Lab) -> Result<Self> {
         let mut all = Vec::new();
         for host in lab.hosts() {
             if lab.is_on(host)? {
-                let text = lab.exec(host, SCRIPT)?.stdout;
+                let text = lab.exec(host, FINGERPRINT_SCRIPT)?.stdout;
                 all.push((host.to_owned(), text.lines().map(str::to_owned).collect()));
             }
         }
@@ -42,12 +42,12 @@ impl Fingerprint {
     }
 
     /// Wants the hosts to be as they were.
-    pub(crate) fn unchanged(&self, lab: &Lab) -> Result<()> {
-        self.unchanged_but_for(lab, |_| false)
+    pub(crate) fn assert_unchanged(&self, lab: &Lab) -> Result<()> {
+        self.assert_unchanged_except(lab, |_| false)
     }
 
     /// Drops the lines that match `is_theirs`: unrelated activity continues during a test.
-    pub(crate) fn without(self, is_theirs: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn without_lines(self, is_theirs: impl Fn(&str) -> bool) -> Self {
         let hosts = self.0.into_iter().map(|(host, lines)| {
             let lines = lines.into_iter().filter(|line| !is_theirs(line)).collect();
             (host, lines)
@@ -56,7 +56,7 @@ impl Fingerprint {
     }
 
     /// Wants the hosts to be as they were, but for new lines that `may_be_new` says yes to.
-    pub(crate) fn unchanged_but_for(&self, lab: &Lab, may_be_new: impl Fn(&str) -> bool) -> Result<()> {
+    pub(crate) fn assert_unchanged_except(&self, lab: &Lab, may_be_new: impl Fn(&str) -> bool) -> Result<()> {
         let now = Self::take(lab)?;
         for ((host, before), (_, after)) in self.0.iter().zip(&now.0) {
             let gone: Vec<_> = before.difference(after).collect();

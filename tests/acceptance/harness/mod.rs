@@ -1,24 +1,24 @@
 //! What the scenarios share: Terraform, configurations, observations from outside, and the judge.
 
-pub(crate) mod chance;
+pub(crate) mod background_server;
+pub(crate) mod background_terraform;
+mod checker;
 pub(crate) mod codes;
 pub(crate) mod configuration;
 pub(crate) mod diagnostic;
+pub(crate) mod doc_page;
 pub(crate) mod etcd_version;
 pub(crate) mod extent;
 pub(crate) mod fingerprint;
-mod judge;
-pub(crate) mod outside;
-pub(crate) mod page;
-pub(crate) mod printed;
+pub(crate) mod fixture;
+pub(crate) mod observe;
+pub(crate) mod printed_output;
 pub(crate) mod reinstall;
-pub(crate) mod running;
-pub(crate) mod scene;
-pub(crate) mod serving;
+pub(crate) mod rng;
 pub(crate) mod store;
-pub(crate) mod stripped;
+pub(crate) mod stripped_binary;
 pub(crate) mod terraform;
-pub(crate) mod unpacked;
+pub(crate) mod unpacked_packages;
 pub(crate) mod user;
 pub(crate) mod views;
 pub(crate) mod writer;

@@ -3,22 +3,22 @@
 use anyhow::Result;
 use etcd_lab::Lab;
 
-use crate::harness::outside::on;
+use crate::harness::observe::run_on;
 
-const KEY: &str = "/etc/ssh/ssh_host_ed25519_key";
+const HOST_KEY_FILE: &str = "/etc/ssh/ssh_host_ed25519_key";
 
 /// The host key of a host that is installed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HostKey {
     /// The old one, as where the configuration gives it to cloud-init.
     Kept,
-    /// Another one, which the lab's known_hosts file does not have before [`Lab::trust`].
+    /// Another one, which the lab's known_hosts file does not have before [`Lab::trust_host_key`].
     New,
 }
 
 /// Gives the host an empty disk, and boots it at its addresses.
 pub(crate) fn reinstall(lab: &Lab, host: &str, key: HostKey) -> Result<()> {
-    let files = [KEY.to_owned(), format!("{KEY}.pub")];
+    let files = [HOST_KEY_FILE.to_owned(), format!("{HOST_KEY_FILE}.pub")];
     let texts = [lab.read_file(host, &files[0])?, lab.read_file(host, &files[1])?];
     lab.power_off(host)?;
     lab.replace_machine(host)?;
@@ -28,7 +28,7 @@ pub(crate) fn reinstall(lab: &Lab, host: &str, key: HostKey) -> Result<()> {
             // The lab trims what it reads, and sshd takes no key without its last line end.
             lab.write_file(host, file, format!("{text}\n").as_bytes())?;
         }
-        on(lab, host, "systemctl restart ssh")?;
+        run_on(lab, host, "systemctl restart ssh")?;
     }
     Ok(())
 }

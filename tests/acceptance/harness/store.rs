@@ -5,104 +5,111 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Lab, cache_folder};
+use etcd_lab::{Lab, cache_dir};
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 
-use crate::harness::configuration::quoted;
-use crate::harness::outside::eventually;
-use crate::harness::serving::Serving;
-use crate::harness::unpacked;
+use crate::harness::background_server::BackgroundServer;
+use crate::harness::configuration::hcl_string;
+use crate::harness::observe::eventually;
+use crate::harness::unpacked_packages;
 
-pub(crate) const KEY: &str = "a-key/of+the-store";
+pub(crate) const SECRET_ACCESS_KEY: &str = "a-key/of+the-store";
 /// The session token of the instance profile.
-pub(crate) const TOKEN: &str = "a-token/of+the-profile==";
+pub(crate) const SESSION_TOKEN: &str = "a-token/of+the-profile==";
 
-pub(crate) struct Store {
-    _serving: [Serving; 2],
-    folder: TempDir,
+pub(crate) struct S3Server {
+    _processes: [BackgroundServer; 2],
+    dir: TempDir,
     /// `endpoint` and `ca_certificate`, as arguments.
-    pub arguments: String,
+    pub endpoint_arguments: String,
     /// The address and port of the metadata service.
-    pub metadata: String,
+    pub metadata_address: String,
 }
 
-impl Store {
+impl S3Server {
     pub(crate) fn start(lab: &Lab) -> Result<Self> {
-        let program = cache_folder().join("versitygw/versitygw");
+        let program = cache_dir().join("versitygw/versitygw");
         ensure!(
             program.exists(),
             "{} is missing: tests/setup makes it",
             program.display()
         );
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let address = lab.controller_address().to_string();
         let key = KeyPair::generate()?;
         let certificate = CertificateParams::new(vec![address.clone()])?.self_signed(&key)?.pem();
-        let file = |name: &str| folder.path().join(name);
+        let file = |name: &str| dir.path().join(name);
         fs::write(file("server.crt"), &certificate)?;
         fs::write(file("server.key"), key.serialize_pem())?;
         fs::write(file("fault"), "")?;
         fs::create_dir_all(file("data/backups"))?;
         let (mut server, mut front) = (
-            lab.controller(&program.display().to_string()),
-            lab.controller("python3"),
+            lab.controller_command(&program.display().to_string()),
+            lab.controller_command("python3"),
         );
         server
             .args([
                 "--access",
                 "store-id",
                 "--secret",
-                KEY,
+                SECRET_ACCESS_KEY,
                 "--port",
                 "127.0.0.1:9001",
                 "posix",
             ])
             .arg(file("data"));
-        front
-            .current_dir(&folder)
-            .args(["-c", include_str!("store.py"), &address, KEY, TOKEN]);
-        let serving = [Serving::start(&mut server)?, Serving::start(&mut front)?];
+        front.current_dir(&dir).args([
+            "-c",
+            include_str!("store.py"),
+            &address,
+            SECRET_ACCESS_KEY,
+            SESSION_TOKEN,
+        ]);
+        let serving = [
+            BackgroundServer::start(&mut server)?,
+            BackgroundServer::start(&mut front)?,
+        ];
         let endpoint = format!("https://{address}:9000");
         eventually("the S3 server answers", || {
             Ok(lab
-                .controller("curl")
+                .controller_command("curl")
                 .args(["-sk", &endpoint])
                 .output()?
                 .status
                 .success())
         })?;
         Ok(Self {
-            _serving: serving,
-            arguments: format!("endpoint = {endpoint:?}, ca_certificate = {}", quoted(&certificate)),
-            metadata: format!("{address}:9002"),
-            folder,
+            _processes: serving,
+            endpoint_arguments: format!("endpoint = {endpoint:?}, ca_certificate = {}", hcl_string(&certificate)),
+            metadata_address: format!("{address}:9002"),
+            dir,
         })
     }
 
     /// `snapshots` of a member that copies them here, with these further arguments of `s3`. No timer starts one during a test.
-    pub(crate) fn snapshots(&self, more: &str) -> String {
+    pub(crate) fn snapshots_hcl(&self, more: &str) -> String {
         format!(
             "{{ schedule = \"2099-01-01\", s3 = {{ {}, bucket = \"backups\", {more} }} }}",
-            self.arguments
+            self.endpoint_arguments
         )
     }
 
     /// One of the faults in `store.py`, or none.
-    pub(crate) fn fault(&self, name: &str) -> Result<()> {
-        let next = self.folder.path().join("next");
+    pub(crate) fn set_fault(&self, name: &str) -> Result<()> {
+        let next = self.dir.path().join("next");
         fs::write(&next, name)?;
-        Ok(fs::rename(next, self.folder.path().join("fault"))?)
+        Ok(fs::rename(next, self.dir.path().join("fault"))?)
     }
 
     /// The server keeps each object as a file.
-    pub(crate) fn file(&self, key: &str) -> PathBuf {
-        self.folder.path().join("data/backups").join(key)
+    pub(crate) fn object_path(&self, key: &str) -> PathBuf {
+        self.dir.path().join("data/backups").join(key)
     }
 
     /// The snapshots in a folder, the oldest first.
-    pub(crate) fn names(&self, folder: &str) -> Vec<String> {
-        let entries = fs::read_dir(self.file(folder)).into_iter().flatten().flatten();
+    pub(crate) fn snapshot_names(&self, folder: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.object_path(folder)).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let mut names: Vec<String> = names
             .filter(|name| name.contains(".db") && !name.ends_with(".kept"))
@@ -113,13 +120,13 @@ impl Store {
 }
 
 /// The arguments of a member's `s3` for this key.
-pub(crate) fn with_key(key: &str) -> String {
+pub(crate) fn credentials_hcl(key: &str) -> String {
     format!("access_key = \"store-id\", secret_key_wo = {key:?}")
 }
 
 /// A key file of age, and its public key.
-pub(crate) fn age_key() -> Result<(String, String)> {
-    let made = Command::new(unpacked::folder("age")?.join("usr/bin/age-keygen")).output()?;
+pub(crate) fn generate_age_key() -> Result<(String, String)> {
+    let made = Command::new(unpacked_packages::package_dir("age")?.join("usr/bin/age-keygen")).output()?;
     let file = String::from_utf8(made.stdout)?;
     let public = file.split_whitespace().find(|word| word.starts_with("age1"));
     let public = public.context("no public key")?.to_owned();

@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-use crate::harness::terraform::{PROVIDER, program};
+use crate::harness::terraform::{PROVIDER_BINARY, cli_binary};
 
 /// Runs a program and returns what it prints.
-pub(crate) fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn stdout_of(command: &mut Command) -> Result<String> {
     let said = command.output().with_context(|| format!("starting {command:?}"))?;
     let (out, err) = (
         String::from_utf8_lossy(&said.stdout),
@@ -21,13 +21,13 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 }
 
 /// The user.
-pub(crate) struct User {
+pub(crate) struct FreshUser {
     home: TempDir,
-    program: PathBuf,
+    terraform_binary: PathBuf,
     trusted_ca_file: Option<PathBuf>,
 }
 
-impl User {
+impl FreshUser {
     /// One with the Terraform of a minor version, and with this text as its settings.
     pub(crate) fn new(minor: &str, settings: &str) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("user-").tempdir()?;
@@ -35,57 +35,61 @@ impl User {
         fs::create_dir(home.path().join("work"))?;
         Ok(Self {
             home,
-            program: program(minor)?,
+            terraform_binary: cli_binary(minor)?,
             trusted_ca_file: None,
         })
     }
 
     /// The same, who trusts the certificate authority of this file and no other.
-    pub(crate) fn trusting(mut self, authority: &Path) -> Self {
+    pub(crate) fn trusting_ca(mut self, authority: &Path) -> Self {
         self.trusted_ca_file = Some(authority.to_owned());
         self
     }
 
     /// The folder for the configuration.
-    pub(crate) fn work(&self) -> PathBuf {
+    pub(crate) fn work_dir(&self) -> PathBuf {
         self.home.path().join("work")
     }
 
     /// Where the script `install` of the repository puts providers.
-    pub(crate) fn plugins(&self) -> PathBuf {
+    pub(crate) fn plugin_dir(&self) -> PathBuf {
         self.home.path().join(".terraform.d/plugins")
     }
 
     /// Runs the script `install` of the repository.
-    pub(crate) fn install(&self, arguments: &[&str]) -> Result<String> {
+    pub(crate) fn run_install_script(&self, arguments: &[&str]) -> Result<String> {
         let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("install"));
         script.args(arguments).env("HOME", self.home.path());
-        output(script.env_remove("TF_CLI_CONFIG_FILE"))
+        stdout_of(script.env_remove("TF_CLI_CONFIG_FILE"))
     }
 
     /// Has the provider that was just built, from that script.
     pub(crate) fn install_provider(&self) -> Result<()> {
-        self.install(&["--binary", PROVIDER]).map(drop)
+        self.run_install_script(&["--binary", PROVIDER_BINARY]).map(drop)
     }
 
     /// Terraform, to be run in the folder for the configuration.
-    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.program);
+    pub(crate) fn terraform_command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.terraform_binary);
         command.args(arguments);
-        self.at_home(command)
+        self.with_user_environment(command)
     }
 
     /// Lines of a shell in that folder, in which `terraform` is this user's.
-    pub(crate) fn shell(&self, lines: &str) -> Result<Command> {
-        let folder = self.program.parent().context("Terraform is in no folder")?.display();
+    pub(crate) fn shell_command(&self, lines: &str) -> Result<Command> {
+        let folder = self
+            .terraform_binary
+            .parent()
+            .context("Terraform is in no folder")?
+            .display();
         let mut command = Command::new("sh");
         command.args(["-euc", &format!("PATH={folder}:$PATH\n{lines}")]);
-        Ok(self.at_home(command))
+        Ok(self.with_user_environment(command))
     }
 
-    fn at_home(&self, mut command: Command) -> Command {
+    fn with_user_environment(&self, mut command: Command) -> Command {
         command
-            .current_dir(self.work())
+            .current_dir(self.work_dir())
             .env("HOME", self.home.path())
             .env("TF_CLI_CONFIG_FILE", self.home.path().join(".terraformrc"))
             .env("CHECKPOINT_DISABLE", "1");
@@ -99,7 +103,7 @@ impl User {
     }
 
     /// Runs Terraform; its words if it succeeds.
-    pub(crate) fn terraform(&self, arguments: &[&str]) -> Result<String> {
-        output(&mut self.command(arguments))
+    pub(crate) fn run_terraform(&self, arguments: &[&str]) -> Result<String> {
+        stdout_of(&mut self.terraform_command(arguments))
     }
 }

@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Lab;
 
-use crate::harness::outside::{dialled, etcd_configuration, eventually, heard_from};
+use crate::harness::observe::{etcd_configuration, eventually, incoming_peer_addresses, outgoing_peer_addresses};
 
 /// The address by which `viewer` is to dial `other`: private inside a site, public across.
-pub(crate) fn dials(lab: &Lab, viewer: &str, other: &str) -> Result<IpAddr> {
+pub(crate) fn expected_peer_address(lab: &Lab, viewer: &str, other: &str) -> Result<IpAddr> {
     let private = lab.private_address(other)?;
     if lab.spec().site_of(viewer)? == lab.spec().site_of(other)? {
         return Ok(private.into());
@@ -18,14 +18,14 @@ pub(crate) fn dials(lab: &Lab, viewer: &str, other: &str) -> Result<IpAddr> {
 }
 
 /// Checks who talks to whom by which address, in both directions, and what each server's file says.
-pub(crate) fn every_view_is_its_own(lab: &Lab, hosts: &[&str]) -> Result<()> {
+pub(crate) fn assert_default_views(lab: &Lab, hosts: &[&str]) -> Result<()> {
     // A peer is heard from at the address by which it would be dialled: in this lab hosts go out as they are reached.
-    let by = |viewer: &str, other: &str| dials(lab, viewer, other);
-    views_are(lab, hosts, by, by)
+    let by = |viewer: &str, other: &str| expected_peer_address(lab, viewer, other);
+    assert_views(lab, hosts, by, by)
 }
 
 /// The same where `dials` says by which address a host dials another, and `hears` from which one it hears it.
-pub(crate) fn views_are(
+pub(crate) fn assert_views(
     lab: &Lab,
     hosts: &[&str],
     dials: impl Fn(&str, &str) -> Result<IpAddr>,
@@ -38,12 +38,14 @@ pub(crate) fn views_are(
             .map(|other| dials(viewer, other))
             .collect::<Result<_>>()?;
         let from: BTreeSet<IpAddr> = others.map(|other| hears(viewer, other)).collect::<Result<_>>()?;
-        eventually(&format!("{viewer} dials {to:?}"), || Ok(dialled(lab, viewer)? == to))
-            .with_context(|| format!("it dials {:?}", dialled(lab, viewer)))?;
-        eventually(&format!("{viewer} hears from {from:?}"), || {
-            Ok(heard_from(lab, viewer)? == from)
+        eventually(&format!("{viewer} dials {to:?}"), || {
+            Ok(outgoing_peer_addresses(lab, viewer)? == to)
         })
-        .with_context(|| format!("it hears from {:?}", heard_from(lab, viewer)))?;
+        .with_context(|| format!("it dials {:?}", outgoing_peer_addresses(lab, viewer)))?;
+        eventually(&format!("{viewer} hears from {from:?}"), || {
+            Ok(incoming_peer_addresses(lab, viewer)? == from)
+        })
+        .with_context(|| format!("it hears from {:?}", incoming_peer_addresses(lab, viewer)))?;
         let (_, configuration) = etcd_configuration(lab, viewer)?;
         let said: BTreeSet<&str> = configuration["initial-cluster"]
             .as_str()

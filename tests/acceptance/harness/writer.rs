@@ -19,91 +19,95 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::outside::eventually;
+use crate::harness::observe::eventually;
 
-use client::Client;
-pub(crate) use report::Written;
-use report::{Acknowledged, report};
+use client::MemberClient;
+pub(crate) use report::WriteReport;
+use report::{AcknowledgedWrite, build_report};
 
 /// The time between two writes of a stream, which limits the precision of measured pauses. A shorter time keeps the machine busy.
-static PACE: LazyLock<Duration> = LazyLock::new(|| {
+static WRITE_INTERVAL: LazyLock<Duration> = LazyLock::new(|| {
     let given = std::env::var("ACCEPTANCE_PACE_MS").ok();
     Duration::from_millis(given.and_then(|number| number.parse().ok()).unwrap_or(200))
 });
 /// How long a write may take before another one is tried.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take to give a page of keys.
-const READING: Duration = Duration::from_secs(20);
+const PAGE_READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often all of it is read through a member that does not answer before it counts as one that can't be read from.
-const READS: usize = 5;
+const MAX_READ_ATTEMPTS: usize = 5;
 
 /// The writer at work. Stops when it is dropped.
 pub(crate) struct Writer {
-    orders: mpsc::UnboundedSender<Order>,
-    thread: JoinHandle<Result<Written>>,
-    acknowledged: Arc<AtomicU64>,
+    commands: mpsc::UnboundedSender<WriterCommand>,
+    thread: JoinHandle<Result<WriteReport>>,
+    acknowledged_count: Arc<AtomicU64>,
 }
 
-enum Order {
-    Through(String),
-    Without(String),
+enum WriterCommand {
+    AddHost(String),
+    RemoveHost(String),
     Stop,
 }
 
 impl Writer {
     /// Starts writing through the members on `hosts`, those of the cluster `main`. Returns when the first write was acknowledged.
     pub(crate) fn start(lab: &Lab, hosts: &[&str]) -> Result<Self> {
-        let (orders, taken) = mpsc::unbounded_channel();
-        let acknowledged = Arc::new(AtomicU64::new(0));
-        let (prefix, count) = (lab.prefix().to_owned(), Arc::clone(&acknowledged));
+        let (commands, taken) = mpsc::unbounded_channel();
+        let acknowledged_count = Arc::new(AtomicU64::new(0));
+        let (prefix, count) = (lab.prefix().to_owned(), Arc::clone(&acknowledged_count));
         let thread = std::thread::spawn(move || {
             let lab = Lab::attach(&prefix)?;
             lab.enter_controller()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(write(&prefix, taken, count))
+            runtime.block_on(run_writer(&prefix, taken, count))
         });
         let writer = Self {
-            orders,
+            commands,
             thread,
-            acknowledged,
+            acknowledged_count,
         };
-        hosts.iter().for_each(|host| writer.through(host));
+        hosts.iter().for_each(|host| writer.add_host(host));
         let mut ended = false;
         eventually(&format!("one of {hosts:?} takes a write"), || {
             ended = writer.thread.is_finished();
-            Ok(ended || writer.acknowledged() > 0)
+            Ok(ended || writer.acknowledged_count() > 0)
         })?;
         ensure!(!ended, "the writer ended");
         Ok(writer)
     }
 
     /// Writes through the member on this host too, from when it answers on. If it already does, it looks up the host's address again.
-    pub(crate) fn through(&self, host: &str) {
-        self.orders.send(Order::Through(host.to_owned())).ok();
+    pub(crate) fn add_host(&self, host: &str) {
+        self.commands.send(WriterCommand::AddHost(host.to_owned())).ok();
     }
 
     /// No longer writes through the member on this host.
-    pub(crate) fn without(&self, host: &str) {
-        self.orders.send(Order::Without(host.to_owned())).ok();
+    pub(crate) fn remove_host(&self, host: &str) {
+        self.commands.send(WriterCommand::RemoveHost(host.to_owned())).ok();
     }
 
     /// How many writes were acknowledged so far.
-    pub(crate) fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::Relaxed)
+    pub(crate) fn acknowledged_count(&self) -> u64 {
+        self.acknowledged_count.load(Ordering::Relaxed)
     }
 
     /// Stops writing, reads everything back through every member that it wrote through last, and says how it went.
-    pub(crate) fn stop(self) -> Result<Written> {
-        self.orders.send(Order::Stop).ok();
+    pub(crate) fn stop(self) -> Result<WriteReport> {
+        self.commands.send(WriterCommand::Stop).ok();
         self.thread.join().map_err(|_| anyhow!("the writer panicked"))?
     }
 }
 
 /// One thread does all of it, in the controller's network.
-async fn write(prefix: &str, mut orders: mpsc::UnboundedReceiver<Order>, count: Arc<AtomicU64>) -> Result<Written> {
-    let begun = Instant::now();
+async fn run_writer(
+    prefix: &str,
+    mut orders: mpsc::UnboundedReceiver<WriterCommand>,
+    count: Arc<AtomicU64>,
+) -> Result<WriteReport> {
+    let started_at = Instant::now();
     // One of its own for each writer: a lab may see several.
-    let keys = format!("written/{}/", uniquely()?);
+    let keys = format!("written/{}/", unique_id()?);
     let (ended, end) = watch::channel(false);
     let (told, mut acknowledged) = mpsc::unbounded_channel();
     let mut streams: BTreeMap<String, watch::Sender<bool>> = BTreeMap::new();
@@ -111,16 +115,16 @@ async fn write(prefix: &str, mut orders: mpsc::UnboundedReceiver<Order>, count: 
     let number = Arc::new(AtomicU64::new(0));
     loop {
         match orders.recv().await.context("nobody asks for what was written")? {
-            Order::Stop => break,
-            Order::Without(host) => drop(streams.remove(&host)),
-            Order::Through(host) => {
+            WriterCommand::Stop => break,
+            WriterCommand::RemoveHost(host) => drop(streams.remove(&host)),
+            WriterCommand::AddHost(host) => {
                 let (alive, watched) = watch::channel(false);
-                let stream = Stream {
-                    client: Client::new(prefix, &host),
-                    keys: keys.clone(),
-                    number: Arc::clone(&number),
-                    count: Arc::clone(&count),
-                    begun,
+                let stream = WriteStream {
+                    client: MemberClient::new(prefix, &host),
+                    key_prefix: keys.clone(),
+                    next_key_number: Arc::clone(&number),
+                    acknowledged_count: Arc::clone(&count),
+                    started_at,
                     acknowledgments: told.clone(),
                 };
                 all.spawn(stream.run(watched, end.clone()));
@@ -128,11 +132,11 @@ async fn write(prefix: &str, mut orders: mpsc::UnboundedReceiver<Order>, count: 
             }
         }
     }
-    let lasted = begun.elapsed();
+    let lasted = started_at.elapsed();
     ended.send(true).ok();
     while all.join_next().await.is_some() {}
     drop(told);
-    let mut writes: Vec<Acknowledged> = Vec::new();
+    let mut writes: Vec<AcknowledgedWrite> = Vec::new();
     while let Some(one) = acknowledged.recv().await {
         writes.push(one);
     }
@@ -140,59 +144,59 @@ async fn write(prefix: &str, mut orders: mpsc::UnboundedReceiver<Order>, count: 
     for host in streams.keys() {
         read.insert(host.clone(), read_back(prefix, host, &keys).await);
     }
-    report(writes, lasted, read)
+    build_report(writes, lasted, read)
 }
 
 /// All keys that the member on `host` has, by number.
 async fn read_back(prefix: &str, host: &str, keys: &str) -> Result<std::collections::BTreeSet<u64>> {
-    let mut client = Client::new(prefix, host);
+    let mut client = MemberClient::new(prefix, host);
     let mut last = None;
-    for _ in 0..READS {
-        match client.numbers(keys, READING).await {
+    for _ in 0..MAX_READ_ATTEMPTS {
+        match client.key_numbers(keys, PAGE_READ_TIMEOUT).await {
             Ok(numbers) => return Ok(numbers),
             Err(error) => last = Some(error),
         }
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(WRITE_TIMEOUT).await;
     }
     Err(last.context("never read")?).with_context(|| format!("reading back through {host}"))
 }
 
 /// Writes through one member, a number after the other. The number of an unacknowledged write is never reused.
-struct Stream {
-    client: Client,
-    keys: String,
-    number: Arc<AtomicU64>,
-    count: Arc<AtomicU64>,
-    begun: Instant,
-    acknowledgments: mpsc::UnboundedSender<Acknowledged>,
+struct WriteStream {
+    client: MemberClient,
+    key_prefix: String,
+    next_key_number: Arc<AtomicU64>,
+    acknowledged_count: Arc<AtomicU64>,
+    started_at: Instant,
+    acknowledgments: mpsc::UnboundedSender<AcknowledgedWrite>,
 }
 
-impl Stream {
+impl WriteStream {
     /// Until all end, or this one's `alive` is dropped.
     async fn run(mut self, mut alive: watch::Receiver<bool>, mut end: watch::Receiver<bool>) {
         loop {
-            let number = self.number.fetch_add(1, Ordering::Relaxed);
-            let key = format!("{}{number:010}", self.keys);
+            let key_number = self.next_key_number.fetch_add(1, Ordering::Relaxed);
+            let key = format!("{}{key_number:010}", self.key_prefix);
             // A write that has been sent is seen through: it may be acknowledged.
-            if self.client.put(&key, PATIENCE).await.is_ok() {
-                self.count.fetch_add(1, Ordering::Relaxed);
-                let one = Acknowledged {
-                    number,
+            if self.client.put(&key, WRITE_TIMEOUT).await.is_ok() {
+                self.acknowledged_count.fetch_add(1, Ordering::Relaxed);
+                let one = AcknowledgedWrite {
+                    key_number,
                     host: self.client.host().to_owned(),
-                    at: self.begun.elapsed(),
+                    since_start: self.started_at.elapsed(),
                 };
                 self.acknowledgments.send(one).ok();
             }
             tokio::select! {
                 _ = end.changed() => return,
                 _ = alive.changed() => return,
-                () = tokio::time::sleep(*PACE) => {}
+                () = tokio::time::sleep(*WRITE_INTERVAL) => {}
             }
         }
     }
 }
 
-fn uniquely() -> Result<u128> {
+fn unique_id() -> Result<u128> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     Ok(now.context("a clock before 1970")?.as_nanos())
 }

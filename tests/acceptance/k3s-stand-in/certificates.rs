@@ -11,7 +11,7 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::SERVER;
+use crate::SERVER_DIR;
 
 /// One authority, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
@@ -28,21 +28,21 @@ pub(crate) struct ClusterCas {
     pub etcd_peer: Ca,
 }
 
-const FILES: [&str; 3] = ["tls/server-ca", "tls/etcd/server-ca", "tls/etcd/peer-ca"];
+const CA_FILES: [&str; 3] = ["tls/server-ca", "tls/etcd/server-ca", "tls/etcd/peer-ca"];
 
 impl ClusterCas {
-    pub(crate) fn make() -> Result<Self> {
+    pub(crate) fn generate() -> Result<Self> {
         let made = Self {
-            server: Ca::make("k3s-server-ca")?,
-            etcd_server: Ca::make("etcd-server-ca")?,
-            etcd_peer: Ca::make("etcd-peer-ca")?,
+            server: Ca::generate("k3s-server-ca")?,
+            etcd_server: Ca::generate("etcd-server-ca")?,
+            etcd_peer: Ca::generate("etcd-peer-ca")?,
         };
-        made.store()?;
+        made.write_to_disk()?;
         Ok(made)
     }
 
     pub(crate) fn load() -> Result<Self> {
-        let [server, etcd_server, etcd_peer] = FILES.map(Ca::load);
+        let [server, etcd_server, etcd_peer] = CA_FILES.map(Ca::load);
         Ok(Self {
             server: server?,
             etcd_server: etcd_server?,
@@ -50,26 +50,26 @@ impl ClusterCas {
         })
     }
 
-    pub(crate) fn store(&self) -> Result<()> {
-        for (name, one) in FILES.iter().zip([&self.server, &self.etcd_server, &self.etcd_peer]) {
-            write(&format!("{name}.crt"), &one.certificate)?;
-            write(&format!("{name}.key"), &one.key)?;
+    pub(crate) fn write_to_disk(&self) -> Result<()> {
+        for (name, one) in CA_FILES.iter().zip([&self.server, &self.etcd_server, &self.etcd_peer]) {
+            write_private_file(&format!("{name}.crt"), &one.certificate)?;
+            write_private_file(&format!("{name}.key"), &one.key)?;
         }
         Ok(())
     }
 
-    pub(crate) fn refuse_others_on_disk(&self) -> Result<()> {
+    pub(crate) fn refuse_other_cas_on_disk(&self) -> Result<()> {
         ensure!(
             Self::load().map_or(true, |own| own.server.certificate == self.server.certificate),
-            "level=fatal {SERVER}/tls/server-ca.crt newer than datastore and could cause a cluster outage"
+            "level=fatal {SERVER_DIR}/tls/server-ca.crt newer than datastore and could cause a cluster outage"
         );
         Ok(())
     }
 
     /// The certificates of this server, made again at every start. A file `tls/keep` has it keep them.
-    pub(crate) fn issue(&self, names: &[String]) -> Result<()> {
+    pub(crate) fn issue_server_certificates(&self, names: &[String]) -> Result<()> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-        if fs::exists(format!("{SERVER}/tls/keep"))? {
+        if fs::exists(format!("{SERVER_DIR}/tls/keep"))? {
             return Ok(());
         }
         self.etcd_server.issue(
@@ -90,18 +90,18 @@ impl ClusterCas {
     }
 
     /// The token that also says whom to trust.
-    pub(crate) fn token(&self, password: &str) -> String {
-        format!("K10{}::server:{password}", sum(&self.server.certificate))
+    pub(crate) fn join_token(&self, password: &str) -> String {
+        format!("K10{}::server:{password}", ca_checksum(&self.server.certificate))
     }
 }
 
 /// The checksum of an authority, as it appears in a token.
-pub(crate) fn sum(certificate: &str) -> String {
+pub(crate) fn ca_checksum(certificate: &str) -> String {
     format!("{:x}", Sha256::digest(certificate.as_bytes()))
 }
 
-fn write(name: &str, text: &str) -> Result<()> {
-    let path = format!("{SERVER}/{name}");
+fn write_private_file(name: &str, text: &str) -> Result<()> {
+    let path = format!("{SERVER_DIR}/{name}");
     let folder = Path::new(&path).parent().context("no folder")?;
     fs::create_dir_all(folder)?;
     fs::write(&path, text).with_context(|| format!("writing {path}"))?;
@@ -110,7 +110,7 @@ fn write(name: &str, text: &str) -> Result<()> {
 }
 
 impl Ca {
-    fn make(name: &str) -> Result<Self> {
+    fn generate(name: &str) -> Result<Self> {
         let mut wanted = CertificateParams::default();
         wanted.distinguished_name.push(DnType::CommonName, name);
         wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -124,7 +124,7 @@ impl Ca {
 
     fn load(name: &str) -> Result<Self> {
         let read = |ending: &str| {
-            let path = format!("{SERVER}/{name}.{ending}");
+            let path = format!("{SERVER_DIR}/{name}.{ending}");
             fs::read_to_string(&path).with_context(|| format!("reading {path}"))
         };
         Ok(Self {
@@ -140,7 +140,7 @@ impl Ca {
         wanted.extended_key_usages = usages.to_vec();
         wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         let key = KeyPair::generate()?;
-        write(&format!("{file}.crt"), &wanted.signed_by(&key, &issuer)?.pem())?;
-        write(&format!("{file}.key"), &key.serialize_pem())
+        write_private_file(&format!("{file}.crt"), &wanted.signed_by(&key, &issuer)?.pem())?;
+        write_private_file(&format!("{file}.key"), &key.serialize_pem())
     }
 }

@@ -12,15 +12,15 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::SERVER;
+use crate::SERVER_DIR;
 
 /// How etcd starts where there is no data.
-pub(crate) enum Initial {
-    New,
+pub(crate) enum StartMode {
+    NewCluster,
     /// With its data, as the only member.
-    Forced,
+    ForceNewCluster,
     /// With these members, or with its data where there are none.
-    Existing(String),
+    ExistingCluster(String),
 }
 
 /// A member, as a joining server is told.
@@ -33,12 +33,12 @@ pub(crate) struct Member {
     pub id: String,
 }
 
-pub(crate) struct Etcd {
+pub(crate) struct EmbeddedEtcd {
     name: String,
     address: String,
 }
 
-pub(crate) fn program(name: &str) -> Result<PathBuf> {
+pub(crate) fn etcd_binary(name: &str) -> Result<PathBuf> {
     let mut versions: Vec<PathBuf> = fs::read_dir("/opt/etcd")?
         .flatten()
         .map(|entry| entry.path())
@@ -53,7 +53,7 @@ pub(crate) fn program(name: &str) -> Result<PathBuf> {
 
 /// Runs `etcdctl`; its words.
 pub(crate) fn etcdctl(endpoint: &str, tls: &[Option<String>; 3], arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new(program("etcdctl")?);
+    let mut command = Command::new(etcd_binary("etcdctl")?);
     command
         .args(["--dial-timeout=3s", "--command-timeout=10s"])
         .arg(format!("--endpoints={endpoint}"));
@@ -71,8 +71,8 @@ pub(crate) fn etcdctl(endpoint: &str, tls: &[Option<String>; 3], arguments: &[&s
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn ctl(endpoint: &str, arguments: &[&str]) -> Result<String> {
-    let file = |name| Some(format!("{SERVER}/tls/etcd/{name}"));
+fn etcdctl_with_k3s_certificate(endpoint: &str, arguments: &[&str]) -> Result<String> {
+    let file = |name| Some(format!("{SERVER_DIR}/tls/etcd/{name}"));
     etcdctl(
         endpoint,
         &[file("server-ca.crt"), file("client.crt"), file("client.key")],
@@ -81,21 +81,21 @@ fn ctl(endpoint: &str, arguments: &[&str]) -> Result<String> {
 }
 
 /// Runs `etcdctl` as a client of this server's member.
-pub(crate) fn local(arguments: &[&str]) -> Result<String> {
-    ctl("https://127.0.0.1:2379", arguments)
+pub(crate) fn local_etcdctl(arguments: &[&str]) -> Result<String> {
+    etcdctl_with_k3s_certificate("https://127.0.0.1:2379", arguments)
 }
 
-impl Etcd {
+impl EmbeddedEtcd {
     /// The name is kept, with the eight characters that k3s appends.
     pub(crate) fn new(node: &str, address: &str) -> Result<Self> {
-        let file = format!("{SERVER}/db/etcd/name");
+        let file = format!("{SERVER_DIR}/db/etcd/name");
         let name = match fs::read_to_string(&file) {
             Ok(name) => name,
             Err(_) => {
                 let mut bytes = [0u8; 4];
                 getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("{error}"))?;
                 let name = format!("{node}-{:08x}", u32::from_be_bytes(bytes));
-                fs::create_dir_all(format!("{SERVER}/db/etcd"))?;
+                fs::create_dir_all(format!("{SERVER_DIR}/db/etcd"))?;
                 fs::write(&file, &name)?;
                 name
             }
@@ -111,7 +111,7 @@ impl Etcd {
     }
 
     /// Adds itself as a learner through the first member's client URL, as often as it takes. Returns the initial cluster.
-    pub(crate) fn add_itself(&self, members: impl Fn() -> Result<Vec<Member>>) -> Result<String> {
+    pub(crate) fn join_as_learner(&self, members: impl Fn() -> Result<Vec<Member>>) -> Result<String> {
         loop {
             let mut all = members()?;
             for one in &mut all {
@@ -127,7 +127,7 @@ impl Etcd {
                 .iter()
                 .any(|one| one.name != self.name && listed(&one.name) == listed(&self.name))
             {
-                let _ = fs::remove_file(format!("{SERVER}/db/etcd/name"));
+                let _ = fs::remove_file(format!("{SERVER_DIR}/db/etcd/name"));
                 bail!("level=fatal duplicate node name found, please use a unique name for this node");
             }
             let mut initial: Vec<String> = all.iter().map(|one| format!("{}={}", one.name, one.peer_url)).collect();
@@ -139,7 +139,7 @@ impl Etcd {
                 .find(|one| !one.learner)
                 .and_then(|one| one.client_url.clone());
             let first = first.context("no member to join through")?;
-            let added = ctl(
+            let added = etcdctl_with_k3s_certificate(
                 &first,
                 &[
                     "member",
@@ -161,14 +161,14 @@ impl Etcd {
     }
 
     /// Starts etcd; it ends with this program. `removed` becomes true when etcd says that its member was removed.
-    pub(crate) fn start(&self, initial: &Initial, removed: &Arc<AtomicBool>) -> Result<Child> {
-        let folder = format!("{SERVER}/db/etcd");
-        let tls = format!("{SERVER}/tls/etcd");
-        let forced = matches!(initial, Initial::Forced);
+    pub(crate) fn start(&self, initial: &StartMode, removed: &Arc<AtomicBool>) -> Result<Child> {
+        let folder = format!("{SERVER_DIR}/db/etcd");
+        let tls = format!("{SERVER_DIR}/tls/etcd");
+        let forced = matches!(initial, StartMode::ForceNewCluster);
         let (state, cluster) = match initial {
-            Initial::Forced => ("existing", String::new()),
-            Initial::New => ("new", format!("{}={}", self.name, self.peer_url())),
-            Initial::Existing(members) => ("existing", members.clone()),
+            StartMode::ForceNewCluster => ("existing", String::new()),
+            StartMode::NewCluster => ("new", format!("{}={}", self.name, self.peer_url())),
+            StartMode::ExistingCluster(members) => ("existing", members.clone()),
         };
         let loopback = "https://127.0.0.1";
         let client = format!("https://{}:2379", self.address);
@@ -192,7 +192,7 @@ impl Etcd {
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL"])
-            .arg(program("etcd")?)
+            .arg(etcd_binary("etcd")?)
             .arg(format!("--config-file={folder}/config"));
         let mut child = command.stderr(Stdio::piped()).spawn().context("starting etcd")?;
         let (words, removed) = (child.stderr.take().context("no standard error")?, Arc::clone(removed));
@@ -209,7 +209,7 @@ impl Etcd {
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>> {
-        let text = local(&["member", "list", "-w", "json"])?;
+        let text = local_etcdctl(&["member", "list", "-w", "json"])?;
         let listed: Value = serde_json::from_str(&text)?;
         let members = listed["members"].as_array().cloned().unwrap_or_default();
         let first = |value: &Value| value[0].as_str().map(str::to_owned);
@@ -225,16 +225,16 @@ impl Etcd {
 
     /// Whether it answers with a quorum behind it; learners don't.
     pub(crate) fn is_healthy(&self) -> bool {
-        local(&["get", "health"]).is_ok()
+        local_etcdctl(&["get", "health"]).is_ok()
     }
 
     pub(crate) fn promote_learners(&self) {
-        let leads = local(&["endpoint", "status", "-w", "json"]).is_ok_and(|text| {
+        let leads = local_etcdctl(&["endpoint", "status", "-w", "json"]).is_ok_and(|text| {
             let status: Value = serde_json::from_str(&text).unwrap_or_default();
             status[0]["Status"]["leader"] == status[0]["Status"]["header"]["member_id"]
         });
         for one in self.members().into_iter().flatten().filter(|one| leads && one.learner) {
-            let _ = local(&["member", "promote", &one.id]);
+            let _ = local_etcdctl(&["member", "promote", &one.id]);
         }
     }
 }

@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use certificates::ClusterCas;
-use etcd::{Etcd, Initial};
+use etcd::{EmbeddedEtcd, StartMode};
 use terraform_provider_etcd::etcd::yaml;
 
-const SERVER: &str = "/var/lib/rancher/k3s/server";
+const SERVER_DIR: &str = "/var/lib/rancher/k3s/server";
 /// The key with the token that the datastore is encrypted with.
-const ROTATED: &str = "/stand-in/token";
+const ROTATED_TOKEN_KEY: &str = "/stand-in/token";
 const VERSION: &str = "v1.36.3+stand-in";
 
 /// k3s' options, from its files.
@@ -68,18 +68,18 @@ impl Options {
         Ok(Self(all))
     }
 
-    fn one(&self, name: &str) -> Option<&str> {
+    fn last_value(&self, name: &str) -> Option<&str> {
         Some(self.0.get(name)?.last()?.as_str())
     }
 
-    fn all(&self, name: &str) -> Vec<String> {
+    fn all_values(&self, name: &str) -> Vec<String> {
         self.0.get(name).cloned().unwrap_or_default()
     }
 
     fn token(&self) -> Result<String> {
         // The file overrides `--token`.
-        let Some(file) = self.one("token-file") else {
-            return Ok(self.one("token").context("there is no token")?.to_owned());
+        let Some(file) = self.last_value("token-file") else {
+            return Ok(self.last_value("token").context("there is no token")?.to_owned());
         };
         Ok(fs::read_to_string(file)
             .with_context(|| format!("reading {file}"))?
@@ -89,9 +89,9 @@ impl Options {
 }
 
 /// The options that k3s compares when a server joins, and whether `servicelb` is disabled.
-type Critical = BTreeMap<String, String>;
+type CriticalOptions = BTreeMap<String, String>;
 
-fn critical(options: &Options) -> Critical {
+fn critical_options(options: &Options) -> CriticalOptions {
     let names = [
         "cluster-cidr",
         "cluster-dns",
@@ -108,17 +108,17 @@ fn critical(options: &Options) -> Critical {
         "secrets-encryption-provider",
         "service-cidr",
     ];
-    let mut all: Critical = names
+    let mut all: CriticalOptions = names
         .iter()
-        .filter_map(|name| Some(((*name).to_owned(), options.one(name)?.to_owned())))
+        .filter_map(|name| Some(((*name).to_owned(), options.last_value(name)?.to_owned())))
         .collect();
-    let disabled = options.all("disable").iter().any(|one| one == "servicelb");
+    let disabled = options.all_values("disable").iter().any(|one| one == "servicelb");
     all.insert("disable=servicelb".to_owned(), disabled.to_string());
     all
 }
 
 /// `K10<sum of the authority>::server:<password>`, or the password alone.
-fn password(token: &str) -> &str {
+fn password_of_token(token: &str) -> &str {
     token.rsplit(':').next().unwrap_or(token)
 }
 
@@ -138,16 +138,16 @@ fn main() -> Result<()> {
             println!("k3s version {} (none)\ngo version none", version.trim());
             Ok(())
         }
-        Some("server") => serve(&arguments),
+        Some("server") => run_server(&arguments),
         Some("etcd-snapshot") => snapshots::save(),
         Some("kubectl") => nodes::kubectl(&arguments),
         Some("secrets-encrypt") => credentials::secrets_encrypt(arguments.get(1).context("no command")?),
         Some("token") => {
             let new = arguments.last().context("no token")?;
-            etcd::local(&["put", ROTATED, new])?;
+            etcd::local_etcdctl(&["put", ROTATED_TOKEN_KEY, new])?;
             Ok(fs::write(
-                format!("{SERVER}/token"),
-                ClusterCas::load()?.token(new) + "\n",
+                format!("{SERVER_DIR}/token"),
+                ClusterCas::load()?.join_token(new) + "\n",
             )?)
         }
         _ => bail!("this only plays `k3s server`"),
@@ -155,48 +155,49 @@ fn main() -> Result<()> {
 }
 
 /// With `--cluster-reset` it makes its data that of a cluster of one, and ends.
-fn serve(arguments: &[String]) -> Result<()> {
+fn run_server(arguments: &[String]) -> Result<()> {
     let mut options = Options::read()?;
     for flag in arguments.iter().filter_map(|one| one.strip_prefix("--")) {
         let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
         options.0.insert(name.to_owned(), vec![value.to_owned()]);
     }
-    let reset = options.one("cluster-reset").is_some();
+    let reset = options.last_value("cluster-reset").is_some();
     let restored = snapshots::restore(&options)?;
-    fs::create_dir_all(format!("{SERVER}/db"))?;
-    if let Some(endpoint) = options.one("datastore-endpoint") {
-        return with_datastore(&options, endpoint);
+    fs::create_dir_all(format!("{SERVER_DIR}/db"))?;
+    if let Some(endpoint) = options.last_value("datastore-endpoint") {
+        return run_with_datastore(&options, endpoint);
     }
-    let own = options.one("node-ip").context("no node-ip")?.to_owned();
+    let own = options.last_value("node-ip").context("no node-ip")?.to_owned();
     let token = options.token()?;
-    let node = options.one("node-name").context("no node-name")?;
+    let node = options.last_value("node-name").context("no node-name")?;
     let was_removed = move_aside_removed_member_data()?;
-    let has_log = fs::read_dir(format!("{SERVER}/db/etcd/member/wal")).is_ok_and(|mut files| files.next().is_some());
-    let kept = fs::read_to_string(format!("{SERVER}/token")).unwrap_or_default();
+    let has_log =
+        fs::read_dir(format!("{SERVER_DIR}/db/etcd/member/wal")).is_ok_and(|mut files| files.next().is_some());
+    let kept = fs::read_to_string(format!("{SERVER_DIR}/token")).unwrap_or_default();
     let kept = if has_log { kept } else { String::new() };
     ensure!(
-        !reset || (has_log && options.one("server").is_none()),
+        !reset || (has_log && options.last_value("server").is_none()),
         "level=fatal cannot perform cluster-reset while server URL is set - remove server from configuration before resetting"
     );
-    let critical = critical(&options);
-    let mut initial = Initial::Existing(String::new());
-    let (authorities, join) = match options.one("server") {
+    let critical = critical_options(&options);
+    let mut initial = StartMode::ExistingCluster(String::new());
+    let (authorities, join) = match options.last_value("server") {
         _ if reset => {
-            initial = Initial::Forced;
-            (ClusterCas::load().or_else(|_| ClusterCas::make())?, None)
+            initial = StartMode::ForceNewCluster;
+            (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
         }
         _ if has_log => (ClusterCas::load()?, None),
         Some(url) => {
-            supervisor::compare(url, &token, &credentials::agent_password(&options)?, &critical)?;
-            (supervisor::bootstrap(url, &token)?, Some(url))
+            supervisor::compare_critical_options(url, &token, &credentials::agent_password(&options)?, &critical)?;
+            (supervisor::fetch_cas(url, &token)?, Some(url))
         }
         // As older releases do, without a word of it.
-        None if options.one("cluster-init") == Some("true") || was_removed => {
-            initial = Initial::New;
-            (ClusterCas::load().or_else(|_| ClusterCas::make())?, None)
+        None if options.last_value("cluster-init") == Some("true") || was_removed => {
+            initial = StartMode::NewCluster;
+            (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
         }
         None => {
-            fs::write(format!("{SERVER}/db/state.db"), "")?;
+            fs::write(format!("{SERVER_DIR}/db/state.db"), "")?;
             bail!("without etcd's data, server and cluster-init this would be a cluster of its own, in SQLite");
         }
     };
@@ -206,12 +207,12 @@ fn serve(arguments: &[String]) -> Result<()> {
         own.clone(),
         node.to_owned(),
     ];
-    names.extend(options.all("tls-san"));
-    names.extend(options.all("node-external-ip"));
-    authorities.issue(&names)?;
-    let etcd = Etcd::new(node, &own)?;
+    names.extend(options.all_values("tls-san"));
+    names.extend(options.all_values("node-external-ip"));
+    authorities.issue_server_certificates(&names)?;
+    let etcd = EmbeddedEtcd::new(node, &own)?;
     if let Some(url) = join {
-        initial = Initial::Existing(etcd.add_itself(|| supervisor::members(url, &token))?);
+        initial = StartMode::ExistingCluster(etcd.join_as_learner(|| supervisor::fetch_members(url, &token))?);
     }
     let removed = Arc::new(AtomicBool::new(false));
     let mut child = etcd.start(&initial, &removed)?;
@@ -228,7 +229,7 @@ fn serve(arguments: &[String]) -> Result<()> {
             // Give the other thread time to read etcd's last output.
             std::thread::sleep(Duration::from_millis(200));
             if removed.load(Ordering::SeqCst) {
-                fs::write(format!("{SERVER}/db/etcd/tombstone"), "")?;
+                fs::write(format!("{SERVER_DIR}/db/etcd/tombstone"), "")?;
                 eprintln!(
                     "level=info this node has been removed from the cluster please restart k3s to rejoin the cluster"
                 );
@@ -240,26 +241,26 @@ fn serve(arguments: &[String]) -> Result<()> {
         if !ready && etcd.is_healthy() {
             ready = true;
             check_secrets(&options, &kept)?;
-            let authorities = snapshots::reconcile(&authorities, restored)?;
+            let authorities = snapshots::reconcile_cas(&authorities, restored)?;
             credentials::reconcile_passwords(&options)?;
             fs::write(
-                format!("{SERVER}/token"),
-                format!("{}\n", authorities.token(password(&token))),
+                format!("{SERVER_DIR}/token"),
+                format!("{}\n", authorities.join_token(password_of_token(&token))),
             )?;
             if reset {
-                authorities.store()?;
+                authorities.write_to_disk()?;
                 child.kill()?;
                 child.wait()?;
                 println!("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.");
                 return Ok(());
             }
             credentials::reconcile_encryption(&options)?;
-            nodes::register(&options, node, &own)?;
-            if options.one("disable-agent") != Some("true") {
+            nodes::register_node(&options, node, &own)?;
+            if options.last_value("disable-agent") != Some("true") {
                 std::thread::spawn(|| {
                     loop {
                         // Without a quorum, the next round tries again.
-                        nodes::finalize().ok();
+                        nodes::finalize_deleted_nodes().ok();
                         std::thread::sleep(Duration::from_secs(3));
                     }
                 });
@@ -278,7 +279,9 @@ fn serve(arguments: &[String]) -> Result<()> {
 
 /// The agent starts flannel after k3s has said that it is ready.
 fn start_flannel(options: &Options) -> Result<()> {
-    if options.one("disable-agent") != Some("true") && options.one("flannel-backend") == Some("wireguard-native") {
+    if options.last_value("disable-agent") != Some("true")
+        && options.last_value("flannel-backend") == Some("wireguard-native")
+    {
         std::thread::sleep(Duration::from_secs(3));
         let made = std::process::Command::new("ip")
             .args(["link", "add", "flannel-wg", "type", "wireguard"])
@@ -290,20 +293,20 @@ fn start_flannel(options: &Options) -> Result<()> {
 
 /// Refuses another token than the cluster's, and a node that comes with another password than before.
 fn check_secrets(options: &Options, kept: &str) -> Result<()> {
-    let get = |key: &str| etcd::local(&["get", "--consistency=s", "--print-value-only", key]);
-    let rotated = get(ROTATED)?;
+    let get = |key: &str| etcd::local_etcdctl(&["get", "--consistency=s", "--print-value-only", key]);
+    let rotated = get(ROTATED_TOKEN_KEY)?;
     let right = [rotated.trim(), kept.trim()]
         .into_iter()
         .find(|token| !token.is_empty());
     let given = options.token()?;
     ensure!(
-        right.is_none_or(|right| password(right) == password(&given)),
+        right.is_none_or(|right| password_of_token(right) == password_of_token(&given)),
         "level=fatal bootstrap data already found and encrypted with different token"
     );
     if rotated.trim().is_empty() {
-        etcd::local(&["put", ROTATED, password(&given)])?;
+        etcd::local_etcdctl(&["put", ROTATED_TOKEN_KEY, password_of_token(&given)])?;
     }
-    if options.one("disable-agent") == Some("true") || options.one("cluster-reset").is_some() {
+    if options.last_value("disable-agent") == Some("true") || options.last_value("cluster-reset").is_some() {
         return Ok(());
     }
     let own = fs::read_to_string("/etc/rancher/node/password")
@@ -312,19 +315,19 @@ fn check_secrets(options: &Options, kept: &str) -> Result<()> {
     fs::write("/etc/rancher/node/password", &own)?;
     let secret = format!(
         "/stand-in/secret/{}.node-password.k3s",
-        options.one("node-name").unwrap_or_default()
+        options.last_value("node-name").unwrap_or_default()
     );
     // Its agent tries again, while etcd and the API server run.
     while !["", own.trim()].contains(&get(&secret)?.trim()) {
         eprintln!("level=error Node password rejected");
         std::thread::sleep(Duration::from_secs(1));
     }
-    etcd::local(&["put", &secret, own.trim()]).map(drop)
+    etcd::local_etcdctl(&["put", &secret, own.trim()]).map(drop)
 }
 
 /// Puts away the data of a member that was removed, as k3s does wherever it finds its note of that.
 fn move_aside_removed_member_data() -> Result<bool> {
-    let etcd = format!("{SERVER}/db/etcd");
+    let etcd = format!("{SERVER_DIR}/db/etcd");
     if !Path::new(&etcd).join("tombstone").exists() {
         return Ok(false);
     }
@@ -337,8 +340,8 @@ fn move_aside_removed_member_data() -> Result<bool> {
 }
 
 /// k3s on an etcd outside: writes what it would share with other servers, and goes on as long as that answers.
-fn with_datastore(options: &Options, endpoint: &str) -> Result<()> {
-    let file = |name| options.one(name).map(str::to_owned);
+fn run_with_datastore(options: &Options, endpoint: &str) -> Result<()> {
+    let file = |name| options.last_value(name).map(str::to_owned);
     let tls = [
         file("datastore-cafile"),
         file("datastore-certfile"),
@@ -354,15 +357,18 @@ fn with_datastore(options: &Options, endpoint: &str) -> Result<()> {
         last = put();
     }
     last.context("level=fatal the datastore does not answer")?;
-    fs::write(format!("{SERVER}/token"), format!("{}\n", options.token()?))?;
+    fs::write(format!("{SERVER_DIR}/token"), format!("{}\n", options.token()?))?;
     fs::write(
         "/etc/rancher/k3s/k3s.yaml",
         "apiVersion: v1\nclusters:\n- cluster:\n    server: https://127.0.0.1:6443\n",
     )?;
-    let serving = rcgen::generate_simple_self_signed(options.all("node-name"))?;
-    fs::create_dir_all(format!("{SERVER}/tls"))?;
-    fs::write(format!("{SERVER}/tls/serving.crt"), serving.cert.pem())?;
-    fs::write(format!("{SERVER}/tls/serving.key"), serving.signing_key.serialize_pem())?;
+    let serving = rcgen::generate_simple_self_signed(options.all_values("node-name"))?;
+    fs::create_dir_all(format!("{SERVER_DIR}/tls"))?;
+    fs::write(format!("{SERVER_DIR}/tls/serving.crt"), serving.cert.pem())?;
+    fs::write(
+        format!("{SERVER_DIR}/tls/serving.key"),
+        serving.signing_key.serialize_pem(),
+    )?;
     supervisor::start(options, None)?;
     notify_ready()?;
     loop {

@@ -5,41 +5,41 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Options, SERVER, etcd};
+use crate::{Options, SERVER_DIR, etcd};
 
 /// k3s' controller may have run on the server that is gone. The next one takes over when this lease ends.
-const LEASE: Duration = Duration::from_secs(45);
+const CONTROLLER_LEASE: Duration = Duration::from_secs(45);
 /// While this file exists, the server's API server does not answer.
-const API_DOWN: &str = "/run/stand-in-api-down";
+const API_DOWN_FILE: &str = "/run/stand-in-api-down";
 
-fn value(key: &str) -> Result<String> {
+fn datastore_value(key: &str) -> Result<String> {
     Ok(
-        etcd::local(&["get", "--print-value-only", &format!("/stand-in/{key}")])?
+        etcd::local_etcdctl(&["get", "--print-value-only", &format!("/stand-in/{key}")])?
             .trim()
             .to_owned(),
     )
 }
 
-fn stored(object: &str) -> Result<Option<(String, String)>> {
-    let text = value(object)?;
+fn node_address_and_member(object: &str) -> Result<Option<(String, String)>> {
+    let text = datastore_value(object)?;
     Ok(text
         .split_once(' ')
         .map(|(address, member)| (address.to_owned(), member.to_owned())))
 }
 
 /// The network policy controller reads the Node before the kubelet has renewed its address.
-pub(crate) fn register(options: &Options, node: &str, own: &str) -> Result<()> {
-    if options.one("disable-agent") == Some("true") {
+pub(crate) fn register_node(options: &Options, node: &str, own: &str) -> Result<()> {
+    if options.last_value("disable-agent") == Some("true") {
         return Ok(());
     }
-    let is_stale = stored(&format!("node/{node}"))?
+    let is_stale = node_address_and_member(&format!("node/{node}"))?
         .is_some_and(|(address, _)| address != own && UdpSocket::bind((address, 0)).is_err());
     ensure!(
-        !is_stale || options.one("disable-network-policy") == Some("true"),
+        !is_stale || options.last_value("disable-network-policy") == Some("true"),
         "level=fatal the network policy controller finds no interface with the Node's address"
     );
-    let member = std::fs::read_to_string(format!("{SERVER}/db/etcd/name"))?;
-    etcd::local(&["put", &format!("/stand-in/node/{node}"), &format!("{own} {member}")]).map(drop)
+    let member = std::fs::read_to_string(format!("{SERVER_DIR}/db/etcd/name"))?;
+    etcd::local_etcdctl(&["put", &format!("/stand-in/node/{node}"), &format!("{own} {member}")]).map(drop)
 }
 
 fn now() -> Duration {
@@ -47,60 +47,60 @@ fn now() -> Duration {
 }
 
 /// Removes each deleted Node whose time has come, and the member that it names by then.
-pub(crate) fn finalize() -> Result<()> {
-    let deleted = etcd::local(&["get", "--prefix", "/stand-in/deleted/"])?;
+pub(crate) fn finalize_deleted_nodes() -> Result<()> {
+    let deleted = etcd::local_etcdctl(&["get", "--prefix", "/stand-in/deleted/"])?;
     let lines: Vec<&str> = deleted.lines().collect();
     for pair in lines.chunks_exact(2) {
         let object = pair[0].trim_start_matches("/stand-in/deleted/");
         if now() < Duration::from_secs(pair[1].parse()?) {
             continue;
         }
-        if let Some(id) = member_of(object)? {
-            etcd::local(&["member", "remove", &id])?;
+        if let Some(id) = member_id_of_node(object)? {
+            etcd::local_etcdctl(&["member", "remove", &id])?;
         }
-        etcd::local(&["del", &format!("/stand-in/{object}")])?;
-        etcd::local(&["del", pair[0]])?;
+        etcd::local_etcdctl(&["del", &format!("/stand-in/{object}")])?;
+        etcd::local_etcdctl(&["del", pair[0]])?;
     }
     Ok(())
 }
 
-fn member_of(object: &str) -> Result<Option<String>> {
-    let Some((address, member)) = stored(object)? else {
+fn member_id_of_node(object: &str) -> Result<Option<String>> {
+    let Some((address, member)) = node_address_and_member(object)? else {
         return Ok(None);
     };
-    let list = etcd::local(&["member", "list"])?;
+    let list = etcd::local_etcdctl(&["member", "list"])?;
     let listed = list
         .lines()
         .find(|line| line.contains(&format!(" {member}, https://{address}:")));
     Ok(listed.and_then(|line| line.split(',').next()).map(str::to_owned))
 }
 
-/// `get` prints the InternalIP of a Node, and whether it is being deleted. `delete` of a Node leaves the rest to [`finalize`].
+/// `get` prints the InternalIP of a Node, and whether it is being deleted. `delete` of a Node leaves the rest to [`finalize_deleted_nodes`].
 pub(crate) fn kubectl(arguments: &[String]) -> Result<()> {
     ensure!(
-        !std::fs::exists(API_DOWN)?,
+        !std::fs::exists(API_DOWN_FILE)?,
         "The connection to the server 127.0.0.1:6443 was refused"
     );
     let object = arguments.get(2).context("no object")?;
     let node = if object.starts_with("node/") {
-        stored(object)?
+        node_address_and_member(object)?
     } else {
         None
     };
     let deleted = format!("deleted/{object}");
     match (arguments[1].as_str(), node) {
         ("get", None) => {}
-        ("get", Some((address, _))) => print!("{address} deleted={}", value(&deleted)?),
-        (_, None) => drop(etcd::local(&["del", &format!("/stand-in/{object}")])?),
+        ("get", Some((address, _))) => print!("{address} deleted={}", datastore_value(&deleted)?),
+        (_, None) => drop(etcd::local_etcdctl(&["del", &format!("/stand-in/{object}")])?),
         (_, Some(_)) => {
             // A server that is still a member keeps its lease, or leaves it to another one at once.
-            let delay = if member_of(object)?.is_some() {
+            let delay = if member_id_of_node(object)?.is_some() {
                 Duration::ZERO
             } else {
-                LEASE
+                CONTROLLER_LEASE
             };
-            if value(&deleted)?.is_empty() {
-                etcd::local(&[
+            if datastore_value(&deleted)?.is_empty() {
+                etcd::local_etcdctl(&[
                     "put",
                     &format!("/stand-in/{deleted}"),
                     &(now() + delay).as_secs().to_string(),
@@ -108,7 +108,7 @@ pub(crate) fn kubectl(arguments: &[String]) -> Result<()> {
             }
             let has = |flag: &str| arguments.iter().any(|one| one == flag);
             let began = Instant::now();
-            while !has("--wait=false") && !value(&deleted)?.is_empty() {
+            while !has("--wait=false") && !datastore_value(&deleted)?.is_empty() {
                 ensure!(
                     !has("--timeout=25s") || began.elapsed().as_secs() < 25,
                     "timed out waiting for the condition on {object}"

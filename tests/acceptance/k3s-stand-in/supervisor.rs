@@ -12,32 +12,32 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 
-use crate::certificates::{ClusterCas, sum};
-use crate::etcd::{Etcd, Member};
-use crate::{Critical, Options, SERVER, credentials, critical, password};
+use crate::certificates::{ClusterCas, ca_checksum};
+use crate::etcd::{EmbeddedEtcd, Member};
+use crate::{CriticalOptions, Options, SERVER_DIR, credentials, critical_options, password_of_token};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// What the supervisor answers, and to whom.
 struct SupervisorState {
     /// `None` with a datastore.
-    etcd: Option<Arc<Etcd>>,
+    etcd: Option<Arc<EmbeddedEtcd>>,
     password: String,
     agents_password: String,
-    critical: Critical,
+    critical: CriticalOptions,
 }
 
 /// Serves in the background, and ends the program if that fails.
-pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
+pub(crate) fn start(options: &Options, etcd: Option<Arc<EmbeddedEtcd>>) -> Result<()> {
     let answers = Arc::new(SupervisorState {
         etcd,
-        password: password(&options.token()?).to_owned(),
+        password: password_of_token(&options.token()?).to_owned(),
         agents_password: credentials::agent_password(options)?,
-        critical: critical(options),
+        critical: critical_options(options),
     });
     std::thread::spawn(move || {
         if let Err(error) = listen(&answers) {
@@ -50,11 +50,11 @@ pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
 
 /// Serves for ever. `/cacerts` has its own port without TLS, since the client has no authority yet. The token verifies the answer.
 fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
-    let read = |name: &str| std::fs::read_to_string(format!("{SERVER}/tls/{name}"));
+    let read = |name: &str| std::fs::read_to_string(format!("{SERVER_DIR}/tls/{name}"));
     let chain: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(read("serving.crt")?.as_bytes()).collect::<Result<_, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(read("serving.key")?.as_bytes())?;
-    let configuration = ServerConfig::builder_with_provider(provider())
+    let configuration = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
@@ -72,7 +72,7 @@ fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
 }
 
 fn handle_connection(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &SupervisorState) -> Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     let mut first = [0u8; 1];
     stream.peek(&mut first)?;
     if first[0] == b'G' {
@@ -119,8 +119,8 @@ fn handle_connection(mut stream: TcpStream, configuration: Arc<ServerConfig>, an
 fn dial(url: &str) -> Result<(TcpStream, String)> {
     let place = url.trim_start_matches("https://");
     let address = place.parse().with_context(|| format!("{place:?} is no address"))?;
-    let stream = TcpStream::connect_timeout(&address, PATIENCE).with_context(|| format!("dialling {place}"))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&address, IO_TIMEOUT).with_context(|| format!("dialling {place}"))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     Ok((
         stream,
         place.rsplit_once(':').map_or(place, |(host, _)| host).to_owned(),
@@ -136,20 +136,20 @@ fn fetch_server_ca(url: &str, token: &str) -> Result<String> {
     let (_, certificate) = text.split_once("\r\n\r\n").context("no answer")?;
     let known = token.strip_prefix("K10").and_then(|token| token.split_once("::"));
     ensure!(
-        known.is_some_and(|(known, _)| known == sum(certificate)),
+        known.is_some_and(|(known, _)| known == ca_checksum(certificate)),
         "level=fatal the token does not speak of this server's authority"
     );
     Ok(certificate.to_owned())
 }
 
-fn get(url: &str, path: &str, token: &str) -> Result<String> {
-    get_as(&format!("server:{}", password(token)), url, path, token)
+fn get_as_server(url: &str, path: &str, token: &str) -> Result<String> {
+    get_as(&format!("server:{}", password_of_token(token)), url, path, token)
 }
 
 fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(fetch_server_ca(url, token)?.as_bytes())?)?;
-    let configuration = ClientConfig::builder_with_provider(provider())
+    let configuration = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
@@ -166,17 +166,22 @@ fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
 }
 
 /// Fetches the authorities that a joining server needs to issue certificates itself.
-pub(crate) fn bootstrap(url: &str, token: &str) -> Result<ClusterCas> {
-    let authorities: ClusterCas = serde_json::from_str(&get(url, "/v1-k3s/server-bootstrap", token)?)?;
-    authorities.refuse_others_on_disk()?;
-    authorities.store()?;
+pub(crate) fn fetch_cas(url: &str, token: &str) -> Result<ClusterCas> {
+    let authorities: ClusterCas = serde_json::from_str(&get_as_server(url, "/v1-k3s/server-bootstrap", token)?)?;
+    authorities.refuse_other_cas_on_disk()?;
+    authorities.write_to_disk()?;
     Ok(authorities)
 }
 
 /// k3s refuses a server whose options differ from those of the server that it joins through.
-pub(crate) fn compare(url: &str, token: &str, agents_password: &str, own: &Critical) -> Result<()> {
+pub(crate) fn compare_critical_options(
+    url: &str,
+    token: &str,
+    agents_password: &str,
+    own: &CriticalOptions,
+) -> Result<()> {
     let login = format!("node:{agents_password}");
-    let other: Critical = serde_json::from_str(&get_as(&login, url, "/v1-k3s/config", token)?)?;
+    let other: CriticalOptions = serde_json::from_str(&get_as(&login, url, "/v1-k3s/config", token)?)?;
     ensure!(
         *own == other,
         "level=fatal failed to validate server configuration: critical configuration value mismatch between servers: {own:?} and {other:?}"
@@ -185,6 +190,6 @@ pub(crate) fn compare(url: &str, token: &str, agents_password: &str, own: &Criti
 }
 
 /// The members of the cluster to join.
-pub(crate) fn members(url: &str, token: &str) -> Result<Vec<Member>> {
-    Ok(serde_json::from_str(&get(url, "/db/info", token)?)?)
+pub(crate) fn fetch_members(url: &str, token: &str) -> Result<Vec<Member>> {
+    Ok(serde_json::from_str(&get_as_server(url, "/db/info", token)?)?)
 }

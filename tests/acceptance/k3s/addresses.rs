@@ -5,27 +5,30 @@ use std::net::Ipv4Addr;
 use etcd_lab::HostSpec;
 
 use super::*;
-use crate::harness::outside::on;
+use crate::harness::observe::run_on;
 use crate::harness::reinstall::{HostKey, reinstall};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "a3"];
 
 /// One network, whose hosts answer ARP only for the addresses of its interface, as in a cloud.
-fn one_network(test: &str) -> Result<Lab> {
+fn single_network_lab(test: &str) -> Result<Lab> {
     let third = HostSpec::new("a3", "A", [10, 0, 0, 13]).one_to_one([203, 0, 113, 13]);
-    let lab = Builder::standard(&prefix(test)).host(third).only(&HOSTS).up()?;
-    HOSTS.iter().try_for_each(|host| equip(&lab, host))?;
+    let lab = LabSpec::standard(&lab_prefix(test))
+        .with_host(third)
+        .only_hosts(&HOSTS)
+        .start()?;
+    HOSTS.iter().try_for_each(|host| prepare_host(&lab, host))?;
     Ok(lab)
 }
 
-fn equip(lab: &Lab, host: &str) -> Result<()> {
-    on(lab, host, "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore")?;
-    give_program(lab, host)
+fn prepare_host(lab: &Lab, host: &str) -> Result<()> {
+    run_on(lab, host, "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore")?;
+    install_k3s_binary(lab, host)
 }
 
 /// Only SSH uses the public addresses.
-fn private(lab: &Lab, hosts: &[&str]) -> Result<String> {
-    let mut k3s = K3s::new(lab, hosts)?;
+fn config_with_private_addresses(lab: &Lab, hosts: &[&str]) -> Result<String> {
+    let mut k3s = K3sConfiguration::new(lab, hosts)?;
     for server in k3s.base.servers.values_mut() {
         let public = server.remove("public_address").context("no public address")?;
         server.insert("ssh".to_owned(), format!("{{ host = {public} }}"));
@@ -33,24 +36,24 @@ fn private(lab: &Lab, hosts: &[&str]) -> Result<String> {
     Ok(k3s.render())
 }
 
-fn new_machine(lab: &mut Lab, host: &str, last: u8) -> Result<()> {
+fn reinstall_at_address(lab: &mut Lab, host: &str, last: u8) -> Result<()> {
     reinstall(lab, host, HostKey::Kept)?;
-    lab.set_private(host, Ipv4Addr::new(10, 0, 0, last))?;
-    equip(lab, host)
+    lab.set_private_address(host, Ipv4Addr::new(10, 0, 0, last))?;
+    prepare_host(lab, host)
 }
 
 /// Exactly the three vote, with these addresses. Each reaches what the others advertise.
-fn has_members(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
-    let voters: Vec<String> = one_cluster(lab, &HOSTS)?.into_values().collect();
+fn assert_member_addresses(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
+    let voters: Vec<String> = assert_one_cluster(lab, &HOSTS)?.into_values().collect();
     assert_eq!(voters, addresses.map(|last| format!("10.0.0.{last}")));
-    assert_eq!(ctl(lab, "a1", "member list")?.lines().count(), 3);
+    assert_eq!(k3s_etcdctl(lab, "a1", "member list")?.lines().count(), 3);
     let read =
         r#"sed -n 's/^\(advertise-address\|node-ip\): "\(.*\)"/\2/p' /etc/rancher/k3s/config.yaml.d/50-* | head -n 1"#;
     for to in HOSTS {
-        let advertised = on(lab, to, read)?;
+        let advertised = run_on(lab, to, read)?;
         assert_eq!(advertised, lab.private_address(to)?.to_string());
         for from in HOSTS {
-            on(lab, from, &format!("nc -z -w 10 {advertised} 6443"))?;
+            run_on(lab, from, &format!("nc -z -w 10 {advertised} 6443"))?;
         }
     }
     Ok(())
@@ -59,73 +62,73 @@ fn has_members(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
 /// Runs steps with the state that the last ones have left. A `Terraform` borrows the lab, whose addresses change in between.
 fn with_state(lab: &Lab, state: &mut String, steps: impl FnOnce(&Terraform<'_>) -> Result<()>) -> Result<()> {
     let terraform = Terraform::new(lab, "1.15")?;
-    terraform.configure(&private(lab, &HOSTS)?)?;
-    terraform.write("terraform.tfstate", state)?;
+    terraform.write_config_and_init(&config_with_private_addresses(lab, &HOSTS)?)?;
+    terraform.write_file("terraform.tfstate", state)?;
     steps(&terraform)?;
-    *state = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    *state = std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     Ok(())
 }
 
-fn converges(terraform: &Terraform<'_>) -> Result<()> {
+fn apply_and_assert_empty_plan(terraform: &Terraform<'_>) -> Result<()> {
     terraform.apply()?;
-    terraform.nothing_to_do()
+    terraform.assert_empty_plan()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn each_new_machine_takes_the_address_that_the_last_one_freed() -> Result<()> {
-    let (mut lab, mut state) = (one_network("k3s-anew")?, String::new());
-    with_state(&lab, &mut state, converges)?;
-    new_machine(&mut lab, "a2", 14)?;
-    with_state(&lab, &mut state, converges)?;
-    has_members(&lab, [11, 14, 13])?;
+    let (mut lab, mut state) = (single_network_lab("k3s-anew")?, String::new());
+    with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
+    reinstall_at_address(&mut lab, "a2", 14)?;
+    with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
+    assert_member_addresses(&lab, [11, 14, 13])?;
 
     // The run is killed after the previous member has left.
-    new_machine(&mut lab, "a1", 12)?;
+    reinstall_at_address(&mut lab, "a1", 12)?;
     with_state(&lab, &mut state, |terraform| {
-        let mut running = terraform.start(&["apply", "-auto-approve"])?;
+        let mut running = terraform.start_in_background(&["apply", "-auto-approve"])?;
         eventually("the previous member has left", || {
-            Ok(!ctl(&lab, "a3", "member list")?.contains("10.0.0.11"))
+            Ok(!k3s_etcdctl(&lab, "a3", "member list")?.contains("10.0.0.11"))
         })?;
         running.kill_provider()?;
         running.wait()?;
-        converges(terraform)
+        apply_and_assert_empty_plan(terraform)
     })?;
-    has_members(&lab, [12, 14, 13])?;
+    assert_member_addresses(&lab, [12, 14, 13])?;
 
     // The address is unknown in the plan. Then Terraform loses the state of that run.
-    new_machine(&mut lab, "a3", 11)?;
-    let unknown = private(&lab, &HOSTS)?.replace("\"10.0.0.11\"", "terraform_data.a3.output")
+    reinstall_at_address(&mut lab, "a3", 11)?;
+    let unknown = config_with_private_addresses(&lab, &HOSTS)?.replace("\"10.0.0.11\"", "terraform_data.a3.output")
         + "resource \"terraform_data\" \"a3\" { input = \"10.0.0.11\" }\n";
     with_state(&lab, &mut state.clone(), |terraform| {
         terraform.converge(&unknown).map(drop)
     })?;
-    has_members(&lab, [12, 14, 11])?;
-    let members = ctl(&lab, "a1", "member list")?;
+    assert_member_addresses(&lab, [12, 14, 11])?;
+    let members = k3s_etcdctl(&lab, "a1", "member list")?;
     with_state(&lab, &mut state, |terraform| {
-        converges(terraform)?;
-        assert_eq!(ctl(&lab, "a1", "member list")?, members);
+        apply_and_assert_empty_plan(terraform)?;
+        assert_eq!(k3s_etcdctl(&lab, "a1", "member list")?, members);
         terraform
-            .coded("apply", &["-replace=etcd_k3s_server.this[\"a1\"]"])?
-            .ok()
+            .run_with_codes("apply", &["-replace=etcd_k3s_server.this[\"a1\"]"])?
+            .expect_success()
             .map(drop)
     })?;
-    has_members(&lab, [12, 14, 11])
+    assert_member_addresses(&lab, [12, 14, 11])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_living_member_keeps_its_address_and_no_neighbour_gets_it() -> Result<()> {
-    let (mut lab, mut state) = (one_network("k3s-taken")?, String::new());
-    with_state(&lab, &mut state, converges)?;
-    lab.set_private("a2", Ipv4Addr::new(10, 0, 0, 14))?;
-    with_state(&lab, &mut state, converges)?;
-    has_members(&lab, [11, 12, 13])?;
+fn a_living_member_keeps_its_address_and_no_neighbor_gets_it() -> Result<()> {
+    let (mut lab, mut state) = (single_network_lab("k3s-taken")?, String::new());
+    with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
+    lab.set_private_address("a2", Ipv4Addr::new(10, 0, 0, 14))?;
+    with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
+    assert_member_addresses(&lab, [11, 12, 13])?;
 
-    new_machine(&mut lab, "a3", 12)?;
+    reinstall_at_address(&mut lab, "a3", 12)?;
     with_state(&lab, &mut state, |terraform| {
-        let refused = terraform.coded("apply", &[])?;
-        refused.refused(
+        let refused = terraform.run_with_codes("apply", &[])?;
+        refused.expect_refusal(
             "k3s-address-taken",
             &[
                 "Give a3 a different private address",
@@ -133,67 +136,72 @@ fn a_living_member_keeps_its_address_and_no_neighbour_gets_it() -> Result<()> {
                 "\"Give a server a new member address\"",
             ],
         )?;
-        on(&lab, "a3", "test ! -e /etc/etcd-k3s")?;
+        run_on(&lab, "a3", "test ! -e /etc/etcd-k3s")?;
         for hosts in [&HOSTS[..2], &HOSTS[..1], &HOSTS] {
-            terraform.converge(&private(&lab, hosts)?)?;
+            terraform.converge(&config_with_private_addresses(&lab, hosts)?)?;
         }
-        has_members(&lab, [11, 14, 12])
+        assert_member_addresses(&lab, [11, 14, 12])
     })
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_waits_for_a_quorum() -> Result<()> {
-    let (mut lab, mut state) = (one_network("k3s-retire")?, String::new());
-    with_state(&lab, &mut state, converges)?;
-    new_machine(&mut lab, "a2", 14)?;
-    on(&lab, "a3", "systemctl stop k3s")?;
+    let (mut lab, mut state) = (single_network_lab("k3s-retire")?, String::new());
+    with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
+    reinstall_at_address(&mut lab, "a2", 14)?;
+    run_on(&lab, "a3", "systemctl stop k3s")?;
     with_state(&lab, &mut state, |terraform| {
-        let refused = terraform.coded("apply", &[])?;
-        refused.refused("change-previous-member-listed", &["systemctl start k3s"])?;
-        on(&lab, "a3", "systemctl start k3s")?;
-        converges(terraform)
+        let refused = terraform.run_with_codes("apply", &[])?;
+        refused.expect_refusal("change-previous-member-listed", &["systemctl start k3s"])?;
+        run_on(&lab, "a3", "systemctl start k3s")?;
+        apply_and_assert_empty_plan(terraform)
     })?;
-    has_members(&lab, [11, 14, 13])
+    assert_member_addresses(&lab, [11, 14, 13])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
     let hosts = ["a1", "b1"];
-    let lab = lab("k3s-tailscale", &hosts)?;
+    let lab = k3s_lab("k3s-tailscale", &hosts)?;
     let drop_from = |range: &str| {
         let chain = "type filter hook input priority 0;";
         let rule = format!("ip saddr {range} iifname != \"tailscale0\" drop;");
-        on(
+        run_on(
             &lab,
             "b1",
             &format!("echo 'table ip tailscale {{ chain input {{ {chain} {rule} }}; }}' | nft -f -"),
         )
     };
     drop_from("100.64.0.0/10")?;
-    let (terraform, k3s) = (Terraform::new(&lab, "1.15")?, K3s::new(&lab, &hosts)?);
-    terraform.configure(&k3s.render())?;
-    let refused = terraform.coded("apply", &[])?;
-    refused.refused("k3s-pool-blocked", &["b1: 100.64.77.2", "pool = \"198.18.77.0/24\""])?;
+    let (terraform, k3s) = (Terraform::new(&lab, "1.15")?, K3sConfiguration::new(&lab, &hosts)?);
+    terraform.write_config_and_init(&k3s.render())?;
+    let refused = terraform.run_with_codes("apply", &[])?;
+    refused.expect_refusal("k3s-pool-blocked", &["b1: 100.64.77.2", "pool = \"198.18.77.0/24\""])?;
     for host in hosts {
         assert_eq!(leftovers(&lab, host)?, "");
     }
-    terraform.converge(&k3s.cluster("pool", quoted("198.18.77.0/24")).render())?;
+    terraform.converge(&k3s.with_cluster("pool", hcl_string("198.18.77.0/24")).render())?;
     drop_from("198.18.0.0/15")?;
-    let applied = terraform.coded("apply", &[])?;
-    applied.warned("k3s-address-blocked", &["198.18.77.2"]).map(drop)
+    let applied = terraform.run_with_codes("apply", &[])?;
+    applied
+        .expect_warning("k3s-address-blocked", &["198.18.77.2"])
+        .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_server_waits_for_the_api_server_and_for_the_end_of_its_node() -> Result<()> {
-    let lab = one_network("k3s-finalizer")?;
+    let lab = single_network_lab("k3s-finalizer")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let with_agents =
-        |hosts: &[&str]| Ok::<_, anyhow::Error>(private(&lab, hosts)?.replace("\"disable-agent\" = \"true\", ", ""));
+    let with_agents = |hosts: &[&str]| {
+        Ok::<_, anyhow::Error>(
+            config_with_private_addresses(&lab, hosts)?.replace("\"disable-agent\" = \"true\", ", ""),
+        )
+    };
     terraform.converge(&with_agents(&HOSTS[..1])?)?;
-    on(
+    run_on(
         &lab,
         "a1",
         "touch /run/stand-in-api-down; systemd-run --on-active=30 rm /run/stand-in-api-down",
@@ -201,25 +209,27 @@ fn a_replaced_server_waits_for_the_api_server_and_for_the_end_of_its_node() -> R
     terraform.converge(&with_agents(&HOSTS)?)?;
 
     terraform
-        .coded("apply", &["-replace=etcd_k3s_server.this[\"a2\"]"])?
-        .ok()?;
+        .run_with_codes("apply", &["-replace=etcd_k3s_server.this[\"a2\"]"])?
+        .expect_success()?;
     eventually("no Node is being deleted", || {
-        Ok(ctl(&lab, "a1", "get --prefix /stand-in/deleted/")?.trim().is_empty())
+        Ok(k3s_etcdctl(&lab, "a1", "get --prefix /stand-in/deleted/")?
+            .trim()
+            .is_empty())
     })?;
-    has_members(&lab, [11, 12, 13])
+    assert_member_addresses(&lab, [11, 12, 13])
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_joins_without_the_node_of_its_predecessor() -> Result<()> {
-    let (mut lab, mut state) = (one_network("k3s-node")?, String::new());
+    let (mut lab, mut state) = (single_network_lab("k3s-node")?, String::new());
     let mut apply = |lab: &Lab| {
-        let with_agents = private(lab, &HOSTS)?.replace("\"disable-agent\" = \"true\", ", "");
+        let with_agents = config_with_private_addresses(lab, &HOSTS)?.replace("\"disable-agent\" = \"true\", ", "");
         with_state(lab, &mut state, |terraform| terraform.converge(&with_agents).map(drop))
     };
     apply(&lab)?;
-    new_machine(&mut lab, "a2", 14)?;
+    reinstall_at_address(&mut lab, "a2", 14)?;
     apply(&lab)?;
-    ensure!(on(&lab, "a1", &format!("{PROGRAM} kubectl get node/a2 -o wide"))?.contains("10.0.0.14"));
-    has_members(&lab, [11, 14, 13])
+    ensure!(run_on(&lab, "a1", &format!("{K3S_BINARY} kubectl get node/a2 -o wide"))?.contains("10.0.0.14"));
+    assert_member_addresses(&lab, [11, 14, 13])
 }

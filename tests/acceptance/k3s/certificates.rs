@@ -1,13 +1,13 @@
 //! Certificates of k3s' etcd that have ended. k3s issues others when it starts.
 
 use super::*;
-use crate::harness::printed::{flat_output_and_exit_code, has};
-use crate::security::certificates::aged;
+use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
+use crate::security::certificates::reissue_script;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 /// Leaves the certificates of the etcd on a host so many days. Connections that are there go on.
-fn end(lab: &Lab, host: &str, days: i32) -> Result<()> {
+fn set_certificate_days_left(lab: &Lab, host: &str, days: i32) -> Result<()> {
     for (file, authority) in [
         ("server-client", "server-ca"),
         ("client", "server-ca"),
@@ -15,7 +15,7 @@ fn end(lab: &Lab, host: &str, days: i32) -> Result<()> {
     ] {
         let script = format!(
             "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {authority}.crt $d/ca.crt; cp {authority}.key $d/ca.key; {}",
-            aged(file, days)
+            reissue_script(file, days)
         );
         let said = lab.exec(host, &script)?.ok()?;
         ensure!(said.contains("will expire"), "{said}");
@@ -25,23 +25,23 @@ fn end(lab: &Lab, host: &str, days: i32) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
-    let lab = lab("k3s-ended", &HOSTS)?;
+fn one_apply_renews_expired_certificates() -> Result<()> {
+    let lab = k3s_lab("k3s-ended", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = K3s::new(&lab, &HOSTS)?;
-    terraform.configure(&three.render())?;
+    let three = K3sConfiguration::new(&lab, &HOSTS)?;
+    terraform.write_config_and_init(&three.render())?;
     terraform.apply()?;
-    ctl(&lab, "a1", "put kept yes")?;
+    k3s_etcdctl(&lab, "a1", "put kept yes")?;
 
     // Those of one server, then of all, with other options to apply besides; then of all again, with no connection left between members.
-    let other = three.clone().server("config", servers::options("", "", ""));
+    let other = three.clone().with_server("config", servers::k3s_config_hcl("", "", ""));
     for (what, hosts, configuration, cut) in [
         ("one", &HOSTS[1..2], &three, false),
         ("all, and other options", &HOSTS[..], &other, false),
         ("all, and no connections", &HOSTS[..], &other, true),
     ] {
         for host in hosts {
-            end(&lab, host, -1)?;
+            set_certificate_days_left(&lab, host, -1)?;
         }
         if cut {
             for host in HOSTS {
@@ -53,10 +53,10 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
                 eventually("it knows no leader", || Ok(lab.exec(host, alone)?.success()))?;
             }
         }
-        terraform.write("main.tf", &configuration.render())?;
+        terraform.write_file("main.tf", &configuration.render())?;
         let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
         ensure!(code == 2, "{what}: the plan shows nothing to do: {text}");
-        has(
+        assert_contains_all(
             &text,
             &[
                 "Certificates of the k3s cluster main have expired",
@@ -66,9 +66,9 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
         )?;
         ensure!(!text.contains("Code: no-quorum"), "{what}: {text}");
         terraform.apply().context(what)?;
-        terraform.nothing_to_do().context(what)?;
-        one_cluster(&lab, &HOSTS).context(what)?;
-        ensure!(ctl(&lab, "b1", "get kept --print-value-only")?.trim() == "yes");
+        terraform.assert_empty_plan().context(what)?;
+        assert_one_cluster(&lab, &HOSTS).context(what)?;
+        ensure!(k3s_etcdctl(&lab, "b1", "get kept --print-value-only")?.trim() == "yes");
     }
 
     // Without a quorum servers are started in the same way: the last one waits for it.
@@ -76,54 +76,54 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
         lab.exec(host, "systemctl stop k3s")?.ok()?;
     }
     terraform.apply().context("all were stopped")?;
-    terraform.nothing_to_do().context("all were stopped")?;
-    one_cluster(&lab, &HOSTS).map(drop)
+    terraform.assert_empty_plan().context("all were stopped")?;
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn certificates_near_their_end_and_triggers_give_rolling_restarts() -> Result<()> {
-    let lab = lab("k3s-renewal", &HOSTS)?;
+fn expiring_certificates_and_triggers_cause_rolling_restarts() -> Result<()> {
+    let lab = k3s_lab("k3s-renewal", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = K3s::new(&lab, &HOSTS)?;
+    let three = K3sConfiguration::new(&lab, &HOSTS)?;
     terraform.converge(&three.render())?;
     let restarts_all = |apply: &dyn Fn() -> Result<()>| {
-        let before = processes(&lab, &HOSTS)?;
+        let before = k3s_processes(&lab, &HOSTS)?;
         apply()?;
-        let after = processes(&lab, &HOSTS)?;
+        let after = k3s_processes(&lab, &HOSTS)?;
         ensure!(
             before.iter().zip(&after).all(|(old, new)| old != new),
             "{before:?} {after:?}"
         );
-        terraform.nothing_to_do()
+        terraform.assert_empty_plan()
     };
     for host in HOSTS {
-        end(&lab, host, 1)?;
+        set_certificate_days_left(&lab, host, 1)?;
     }
     lab.exec("a2", "touch /var/lib/rancher/k3s/server/tls/keep")?.ok()?;
     restarts_all(&|| {
-        let applied = terraform.coded("apply", &[])?;
+        let applied = terraform.run_with_codes("apply", &[])?;
         applied
-            .warned("k3s-certificates-expire", &["terraform apply"])
+            .expect_warning("k3s-certificates-expire", &["terraform apply"])
             .map(drop)
     })?;
-    let plan = terraform.coded("plan", &[])?;
-    let plan = plan.warned("k3s-certificates-not-renewed", &["on server a2", "restart_triggers"])?;
-    ensure!(!plan.warnings.contains("k3s-certificates-expire"), "{plan}");
+    let plan = terraform.run_with_codes("plan", &[])?;
+    let plan = plan.expect_warning("k3s-certificates-not-renewed", &["on server a2", "restart_triggers"])?;
+    ensure!(!plan.warning_codes.contains("k3s-certificates-expire"), "{plan}");
 
     lab.exec("a2", "rm /var/lib/rancher/k3s/server/tls/keep")?.ok()?;
-    let triggered = three.server("restart_triggers", "{ registries = \"1\" }");
-    terraform.write("main.tf", &triggered.render())?;
+    let triggered = three.with_server("restart_triggers", "{ registries = \"1\" }");
+    terraform.write_file("main.tf", &triggered.render())?;
     restarts_all(&|| terraform.apply().map(drop))?;
-    let plan = terraform.coded("plan", &[])?;
-    ensure!(plan.warnings.is_empty(), "{plan}");
+    let plan = terraform.run_with_codes("plan", &[])?;
+    ensure!(plan.warning_codes.is_empty(), "{plan}");
 
     // A renewal does not restart a server whose vote is needed.
     lab.power_off("b1")?;
-    end(&lab, "a1", 1)?;
-    let before = processes(&lab, &HOSTS[..2])?;
+    set_certificate_days_left(&lab, "a1", 1)?;
+    let before = k3s_processes(&lab, &HOSTS[..2])?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1 && text.contains("quorum loss"), "{text}");
-    ensure!(processes(&lab, &HOSTS[..2])? == before, "k3s was restarted");
+    ensure!(k3s_processes(&lab, &HOSTS[..2])? == before, "k3s was restarted");
     Ok(())
 }

@@ -7,13 +7,13 @@ use crate::networks::firewalls::{allow_only, flows};
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_forms_and_grows_behind_firewalls_made_of_its_flows() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "a2"];
-    let lab = lab("k3s-flows", &HOSTS)?;
+    let lab = k3s_lab("k3s-flows", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.11")?;
     for hosts in [&HOSTS[..2], &HOSTS] {
         allow_only(&lab, &flows(&lab, "k3s_flows", hosts)?)?;
-        terraform.configure(&K3s::new(&lab, hosts)?.render())?;
+        terraform.write_config_and_init(&K3sConfiguration::new(&lab, hosts)?.render())?;
         terraform.apply()?;
-        one_cluster(&lab, hosts)?;
+        assert_one_cluster(&lab, hosts)?;
     }
     Ok(())
 }

@@ -2,11 +2,11 @@
 //! on the kernel's VXLAN and on wireguard-go. Like flannel, this deletes no interface.
 
 use super::*;
-use crate::harness::outside::on;
-use crate::harness::unpacked;
+use crate::harness::observe::run_on;
+use crate::harness::unpacked_packages;
 
 /// flannel's masquerade, and a count of the pods' packets that leave for a public network without WireGuard.
-const RULES: &str = "table ip pods {
+const POD_NFT_RULES: &str = "table ip pods {
     chain out { type nat hook postrouting priority 100; ip saddr 10.42.0.0/16 ip daddr != 10.42.0.0/16 masquerade fully-random; }
     counter in_clear {}
     chain watch { type filter hook postrouting priority 300
@@ -20,32 +20,32 @@ const RULES: &str = "table ip pods {
 pub(super) struct Node<'a> {
     pub host: &'a str,
     /// Its pods are in 10.42.NUMBER.0/24.
-    number: usize,
+    pod_subnet_number: usize,
     options: BTreeMap<String, String>,
 }
 
 /// Gives each host a pod, a kubelet's port, and WireGuard.
-pub(super) fn prepare(lab: &Lab) -> Result<()> {
+pub(super) fn prepare_pod_hosts(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
-        unpacked::install(lab, host, "wireguard-go")?;
-        pods::wireguard_fails_for(lab, host, "nothing")?;
+        unpacked_packages::install_package(lab, host, "wireguard-go")?;
+        pods::fake_wireguard_failure(lab, host, "nothing")?;
         let script = format!(
             "set -e; sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=2; ip netns add pod
             systemd-run --quiet --unit kubelet nc -dlk 10250; wg genkey >/root/key 2>/dev/null
-            nft -f - <<'RULES'\n{RULES}\nRULES"
+            nft -f - <<'RULES'\n{POD_NFT_RULES}\nRULES"
         );
-        on(lab, host, &script)?;
+        run_on(lab, host, &script)?;
     }
     Ok(())
 }
 
 impl<'a> Node<'a> {
     pub(super) fn server(lab: &Lab, host: &'a str) -> Result<Self> {
-        let text = on(lab, host, "cat /etc/rancher/k3s/config.yaml.d/*.yaml")?;
+        let text = run_on(lab, host, "cat /etc/rancher/k3s/config.yaml.d/*.yaml")?;
         let options = text.lines().filter_map(|line| line.split_once(": "));
         Ok(Self {
             host,
-            number: lab
+            pod_subnet_number: lab
                 .hosts()
                 .iter()
                 .position(|one| *one == host)
@@ -64,7 +64,7 @@ impl<'a> Node<'a> {
         options.insert("node-external-ip".to_owned(), public.to_string());
         Ok(Self {
             host,
-            number: lab
+            pod_subnet_number: lab
                 .hosts()
                 .iter()
                 .position(|one| *one == host)
@@ -78,7 +78,7 @@ impl<'a> Node<'a> {
     }
 
     /// The address that k3s puts into the `kubernetes` Service for a server, and at which metrics-server dials a kubelet.
-    pub(super) fn advertised(&self) -> Result<&str> {
+    pub(super) fn advertised_address(&self) -> Result<&str> {
         let names = ["advertise-address", "node-external-ip", "node-ip"];
         names
             .into_iter()
@@ -91,18 +91,18 @@ impl<'a> Node<'a> {
     }
 
     /// Makes its interfaces. Returns the address and the key, or the hardware address, that flannel publishes.
-    fn start(&self, lab: &Lab) -> Result<(String, String)> {
-        let number = self.number;
+    fn start_flannel(&self, lab: &Lab) -> Result<(String, String)> {
+        let number = self.pod_subnet_number;
         let device = match self.option("flannel-iface") {
             Some(named) => named.to_owned(),
-            None => on(lab, self.host, "ip route show default | awk '{print $5}'")?,
+            None => run_on(lab, self.host, "ip route show default | awk '{print $5}'")?,
         };
-        let own = on(
+        let own = run_on(
             lab,
             self.host,
             &format!("ip -4 -br address show {device} | awk -F'[ /]+' '{{print $3}}'"),
         )?;
-        let mtu: u32 = on(lab, self.host, &format!("cat /sys/class/net/{device}/mtu"))?.parse()?;
+        let mtu: u32 = run_on(lab, self.host, &format!("cat /sys/class/net/{device}/mtu"))?.parse()?;
         let (name, mtu, make, identity) = match self.has_wireguard() {
             true => (
                 "flannel-wg",
@@ -135,21 +135,24 @@ impl<'a> Node<'a> {
                 .to_owned(),
             _ => own,
         };
-        Ok((published, on(lab, self.host, &script)?))
+        Ok((published, run_on(lab, self.host, &script)?))
     }
 
     /// Runs a command in its pod.
-    pub(super) fn in_pod(&self, lab: &Lab, command: &str) -> Result<String> {
-        on(lab, self.host, &format!("ip netns exec pod {command}"))
+    pub(super) fn run_in_pod(&self, lab: &Lab, command: &str) -> Result<String> {
+        run_on(lab, self.host, &format!("ip netns exec pod {command}"))
     }
 }
 
 /// Starts flannel on all nodes, and lets each learn of the others.
-pub(super) fn start(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
-    let leases = nodes.iter().map(|node| node.start(lab)).collect::<Result<Vec<_>>>()?;
+pub(super) fn start_flannel_on_all(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
+    let leases = nodes
+        .iter()
+        .map(|node| node.start_flannel(lab))
+        .collect::<Result<Vec<_>>>()?;
     for node in nodes {
         for (other, (address, identity)) in nodes.iter().zip(&leases).filter(|(other, _)| other.host != node.host) {
-            let range = format!("10.42.{}.0", other.number);
+            let range = format!("10.42.{}.0", other.pod_subnet_number);
             let script = match node.has_wireguard() {
                 true => format!("wg set flannel-wg peer {identity} endpoint {address}:51820 allowed-ips {range}/24"),
                 false => format!(
@@ -158,35 +161,35 @@ pub(super) fn start(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
                     ip route replace {range}/24 via {range} dev flannel.1 onlink"
                 ),
             };
-            on(lab, node.host, &script)?;
+            run_on(lab, node.host, &script)?;
         }
     }
     Ok(())
 }
 
 /// Each pod reaches the pod of every other node with full packets, and its kubelet. Nothing has crossed a public network in clear.
-pub(super) fn pods_reach_each_other(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
+pub(super) fn assert_pods_reach_each_other(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
     for node in nodes {
-        let size = node.in_pod(lab, "cat /sys/class/net/eth0/mtu")?.parse::<u32>()? - 28;
+        let size = node.run_in_pod(lab, "cat /sys/class/net/eth0/mtu")?.parse::<u32>()? - 28;
         for other in nodes.iter().filter(|other| other.host != node.host) {
-            let ping = format!("ping -c 1 -w 20 -M do -s {size} 10.42.{}.2", other.number);
-            let kubelet = format!("nc -zw 20 {} 10250", other.advertised()?);
+            let ping = format!("ping -c 1 -w 20 -M do -s {size} 10.42.{}.2", other.pod_subnet_number);
+            let kubelet = format!("nc -zw 20 {} 10250", other.advertised_address()?);
             for command in [ping, kubelet] {
-                node.in_pod(lab, &command)
+                node.run_in_pod(lab, &command)
                     .with_context(|| format!("from {} to {}: {command}", node.host, other.host))?;
             }
         }
-        let counted = on(lab, node.host, "nft list counter ip pods in_clear")?;
+        let counted = run_on(lab, node.host, "nft list counter ip pods in_clear")?;
         ensure!(counted.contains("packets 0 "), "{}: {counted}", node.host);
     }
     Ok(())
 }
 
 /// Each pod and each node reaches every API server, directly and through the `kubernetes` Service. Rules of nftables play kube-proxy.
-pub(super) fn pods_reach_api_servers(lab: &Lab, nodes: &[Node<'_>], servers: &[&str]) -> Result<()> {
+pub(super) fn assert_pods_reach_api_servers(lab: &Lab, nodes: &[Node<'_>], servers: &[&str]) -> Result<()> {
     for node in nodes {
         for server in nodes.iter().filter(|node| servers.contains(&node.host)) {
-            let address = server.advertised()?;
+            let address = server.advertised_address()?;
             let service = format!("ip daddr 10.43.0.1 tcp dport 443 dnat to {address}:6443;");
             let rules = format!(
                 "table ip kube\ndelete table ip kube\ntable ip kube {{\n\
@@ -194,10 +197,10 @@ pub(super) fn pods_reach_api_servers(lab: &Lab, nodes: &[Node<'_>], servers: &[&
                  chain b {{ type nat hook output priority -100; {service} }}\n\
                  chain c {{ type nat hook postrouting priority 100; ct original ip daddr 10.43.0.1 masquerade; }}\n}}"
             );
-            on(lab, node.host, &format!("nft -f - <<'RULES'\n{rules}\nRULES"))?;
+            run_on(lab, node.host, &format!("nft -f - <<'RULES'\n{rules}\nRULES"))?;
             for client in ["ip netns exec pod", ""] {
                 for to in ["10.43.0.1:443", &format!("{address}:6443")] {
-                    let names = names_at(lab, node.host, client, to)
+                    let names = certificate_names_at(lab, node.host, client, to)
                         .with_context(|| format!("{client:?} on {} to {} at {to}", node.host, server.host))?;
                     ensure!(
                         names.contains(&format!("DNS:{}", server.host)),
@@ -212,7 +215,7 @@ pub(super) fn pods_reach_api_servers(lab: &Lab, nodes: &[Node<'_>], servers: &[&
 }
 
 /// The names in the certificate that a client on this host is shown at an address.
-pub(super) fn names_at(lab: &Lab, host: &str, client: &str, to: &str) -> Result<String> {
+pub(super) fn certificate_names_at(lab: &Lab, host: &str, client: &str, to: &str) -> Result<String> {
     let ask = format!("{client} timeout 20 openssl s_client -connect {to} </dev/null 2>/dev/null");
-    on(lab, host, &format!("{ask} | openssl x509 -noout -ext subjectAltName"))
+    run_on(lab, host, &format!("{ask} | openssl x509 -noout -ext subjectAltName"))
 }

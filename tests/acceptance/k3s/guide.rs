@@ -1,36 +1,36 @@
 //! The guide on k3s, word by word: back from data that was set aside, and on from one server.
 
 use super::*;
-use crate::harness::outside::on;
-use crate::harness::page::Section;
-use crate::harness::printed::has;
+use crate::harness::doc_page::PageSection;
+use crate::harness::observe::run_on;
+use crate::harness::printed_output::assert_contains_all;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const PAGE: &str = "docs/guides/k3s-operations.md";
+const GUIDE_PATH: &str = "docs/guides/k3s-operations.md";
 
 /// Runs the guide's commands on the server whose data the cluster recovers from.
-fn go_on_from(lab: &Lab, host: &str) -> Result<()> {
-    let mut section = Section::of_page(PAGE, "Recover from quorum loss")?;
-    let said = on(lab, host, &format!("set -e\n{}", section.next("shell")?))?;
+fn recover_from_host(lab: &Lab, host: &str) -> Result<()> {
+    let mut section = PageSection::of_page(GUIDE_PATH, "Recover from quorum loss")?;
+    let said = run_on(lab, host, &format!("set -e\n{}", section.next_block("shell")?))?;
     ensure!(said.contains("membership has been reset"), "{said}");
-    section.ends()
+    section.assert_all_blocks_used()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
-    let lab = lab("k3s-guide", &HOSTS)?;
+    let lab = k3s_lab("k3s-guide", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = K3s::new(&lab, &HOSTS)?.server("on_destroy", quoted("keep_data"));
-    terraform.configure(&three.render())?;
+    let three = K3sConfiguration::new(&lab, &HOSTS)?.with_server("on_destroy", hcl_string("keep_data"));
+    terraform.write_config_and_init(&three.render())?;
     terraform.apply()?;
-    ctl(&lab, "b1", "put kept yes")?;
+    k3s_etcdctl(&lab, "b1", "put kept yes")?;
     let volumes_are_in_place = || {
-        let read = |host: &&str| on(&lab, host, "cat /var/lib/rancher/k3s/storage/volume/file").map(drop);
+        let read = |host: &&str| run_on(&lab, host, "cat /var/lib/rancher/k3s/storage/volume/file").map(drop);
         HOSTS.iter().try_for_each(read)
     };
     for host in HOSTS {
-        on(
+        run_on(
             &lab,
             host,
             "cd /var/lib/rancher/k3s; mkdir -p storage/volume; echo precious >storage/volume/file",
@@ -38,16 +38,16 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     }
     terraform.destroy()?;
     volumes_are_in_place()?;
-    let aside_on = |host: &str| on(&lab, host, "ls -d /var/lib/rancher/k3s.removed-* | head -n 1");
+    let aside_on = |host: &str| run_on(&lab, host, "ls -d /var/lib/rancher/k3s.removed-* | head -n 1");
     // As earlier providers have left a server.
-    on(
+    run_on(
         &lab,
         "a2",
         &format!("mv /var/lib/rancher/k3s/storage {}", aside_on("a2")?),
     )?;
 
     let said = terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" ");
-    has(
+    assert_contains_all(
         &said,
         &[
             "Code: founded-empty",
@@ -57,47 +57,47 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     // The oldest that lies there is the one before it was founded empty.
     let on_with_aside = |host: &str, block: &str| {
         let block = block.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", &aside_on(host)?);
-        on(&lab, host, &format!("set -e\n{block}"))
+        run_on(&lab, host, &format!("set -e\n{block}"))
     };
-    let mut back = Section::of_page(PAGE, "Recover data that was moved aside")?;
-    let mut next = |language: &str| back.next(language);
+    let mut back = PageSection::of_page(GUIDE_PATH, "Recover data that was moved aside")?;
+    let mut next = |language: &str| back.next_block(language);
     ensure!(on_with_aside("b1", &next("shell")?)?.contains(".wal"));
     let token = on_with_aside("b1", &next("shell")?)?;
     terraform.destroy()?;
     ensure!(next("terraform")?.contains("token = var.k3s_token"));
-    let again = three.cluster("token", quoted(token.trim()));
-    terraform.write("main.tf", &again.render())?;
+    let again = three.with_cluster("token", hcl_string(token.trim()));
+    terraform.write_file("main.tf", &again.render())?;
     terraform.apply()?;
     let empty_away = next("shell")?;
     for host in HOSTS {
-        on(&lab, host, &format!("set -e\n{empty_away}"))?;
+        run_on(&lab, host, &format!("set -e\n{empty_away}"))?;
     }
     on_with_aside("b1", &next("shell")?)?;
     let volumes_back = next("shell")?;
     for host in HOSTS {
         on_with_aside(host, &volumes_back)?;
     }
-    back.ends()?;
-    go_on_from(&lab, "b1")?;
-    terraform.judge.forget_the_past();
+    back.assert_all_blocks_used()?;
+    recover_from_host(&lab, "b1")?;
+    terraform.checker.forget_history();
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS)?;
-    ensure!(ctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS)?;
+    ensure!(k3s_etcdctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
 
     volumes_are_in_place()?;
 
     // Two of three are gone for good.
     lab.power_off("a2")?;
     lab.power_off("b1")?;
-    go_on_from(&lab, "a1")?;
-    terraform.judge.forget_the_past();
+    recover_from_host(&lab, "a1")?;
+    terraform.checker.forget_history();
     let mut one = again;
     one.base.servers.retain(|name, _| name == "a1");
-    terraform.write("main.tf", &one.render())?;
+    terraform.write_file("main.tf", &one.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS[..1])?;
-    ensure!(ctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS[..1])?;
+    ensure!(k3s_etcdctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
     Ok(())
 }

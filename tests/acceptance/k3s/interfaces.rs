@@ -1,22 +1,22 @@
 //! Servers with a public and a private interface.
 
 use super::*;
-use crate::harness::outside::on;
+use crate::harness::observe::run_on;
 
 #[test]
 fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result<()> {
-    const FOUR: [&str; 4] = ["a1", "b1", "c1", "b2"];
-    let lab = lab_with("k3s-rented", &FOUR, &["a1", "b1", "b2"])?;
+    const FOUR_HOSTS: [&str; 4] = ["a1", "b1", "c1", "b2"];
+    let lab = k3s_lab_with_interfaces("k3s-rented", &FOUR_HOSTS, &["a1", "b1", "b2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
     // The address of b2's member is in the range of a1's private interface.
-    for hosts in [&FOUR[..3], &FOUR] {
-        terraform.converge(&K3s::new(&lab, hosts)?.render())?;
-        one_cluster(&lab, hosts)?;
+    for hosts in [&FOUR_HOSTS[..3], &FOUR_HOSTS] {
+        terraform.converge(&K3sConfiguration::new(&lab, hosts)?.render())?;
+        assert_one_cluster(&lab, hosts)?;
     }
     lab.power_off("b1")?;
     let left = ["a1", "c1", "b2"];
-    terraform.converge(&K3s::new(&lab, &left)?.render())?;
-    one_cluster(&lab, &left)?;
+    terraform.converge(&K3sConfiguration::new(&lab, &left)?.render())?;
+    assert_one_cluster(&lab, &left)?;
     terraform.destroy()?;
     for host in left {
         let left = leftovers(&lab, host)?;
@@ -28,11 +28,11 @@ fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> {
-    let lab = lab_with("k3s-iface", &["a1"], &["a1"])?;
+    let lab = k3s_lab_with_interfaces("k3s-iface", &["a1"], &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3s::new(&lab, &["a1"])?.with_pods();
+    let k3s = K3sConfiguration::new(&lab, &["a1"])?.with_pods();
     let named = || {
-        on(
+        run_on(
             &lab,
             "a1",
             "cat /etc/rancher/k3s/config.yaml.d/* | grep flannel-iface || true",
@@ -43,18 +43,18 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
 
     lab.write_file("a1", "/etc/rancher/k3s/config.yaml", b"flannel-iface: eth1\r\n")?;
     terraform
-        .coded("apply", &[])?
-        .warned("k3s-restarts", &["flannel-iface"])?;
-    terraform.nothing_to_do()?;
+        .run_with_codes("apply", &[])?
+        .expect_warning("k3s-restarts", &["flannel-iface"])?;
+    terraform.assert_empty_plan()?;
     ensure!(named()?.is_empty());
 
-    on(&lab, "a1", "rm /etc/rancher/k3s/config.yaml")?;
-    let misspelt = k3s.clone().server("config", r#"{ "flannel-iface" = "ens10" }"#);
-    terraform.write("main.tf", &misspelt.render())?;
+    run_on(&lab, "a1", "rm /etc/rancher/k3s/config.yaml")?;
+    let misspelt = k3s.clone().with_server("config", r#"{ "flannel-iface" = "ens10" }"#);
+    terraform.write_file("main.tf", &misspelt.render())?;
     terraform
-        .coded("apply", &[])?
-        .refused("k3s-no-flannel-interface", &["ip -brief address"])?;
-    terraform.converge(&k3s.server("config", r#"{ "flannel-iface" = "eth1" }"#).render())?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-no-flannel-interface", &["ip -brief address"])?;
+    terraform.converge(&k3s.with_server("config", r#"{ "flannel-iface" = "eth1" }"#).render())?;
     ensure!(named()? == "flannel-iface: \"eth1\"");
     Ok(())
 }
@@ -80,45 +80,46 @@ fn the_server_whose_private_link_to_the_leader_is_down_is_named() -> Result<()> 
 
 fn make_leader(lab: &Lab, hosts: &[&str], leader: &str) -> Result<()> {
     eventually(&format!("{leader} leads"), || {
-        let said: Value = serde_json::from_str(&ctl(lab, leader, "endpoint status -w json")?)?;
+        let said: Value = serde_json::from_str(&k3s_etcdctl(lab, leader, "endpoint status -w json")?)?;
         let status = &said[0]["Status"];
         let own = status["header"]["member_id"].as_u64().context("no ID")?;
         // Only the current leader accepts the request.
-        let hands_over = |host: &&str| ctl(lab, host, &format!("move-leader {own:x}")).is_ok();
+        let hands_over = |host: &&str| k3s_etcdctl(lab, host, &format!("move-leader {own:x}")).is_ok();
         Ok(status["leader"] == own || hosts.iter().any(hands_over))
     })
 }
 
 fn check_restart_with_a2_link_down(leader: &str) -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
-    let lab = lab_with(&format!("k3s-link-{leader}"), &hosts, &hosts)?;
+    let lab = k3s_lab_with_interfaces(&format!("k3s-link-{leader}"), &hosts, &hosts)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3s::new(&lab, &hosts)?;
+    let k3s = K3sConfiguration::new(&lab, &hosts)?;
     terraform.converge(&k3s.render())?;
     make_leader(&lab, &hosts, leader)?;
-    on(&lab, "a2", "ip link set eth0 down")?;
-    let restarted = k3s.server("restart_triggers", "each.key == \"a1\" ? { a = 1 } : null");
-    let hasty = restarted.clone().server("timeouts", r#"{ update = "60s" }"#);
-    terraform.write("main.tf", &hasty.render())?;
-    let applied = terraform.coded("apply", &[])?;
+    run_on(&lab, "a2", "ip link set eth0 down")?;
+    let restarted = k3s.with_server("restart_triggers", "each.key == \"a1\" ? { a = 1 } : null");
+    let hasty = restarted.clone().with_server("timeouts", r#"{ update = "60s" }"#);
+    terraform.write_file("main.tf", &hasty.render())?;
+    let applied = terraform.run_with_codes("apply", &[])?;
     // If a1 leads, a2 loses its leader with the link. Once a2 has noticed that, the restart is refused.
-    let code = if applied.errors.contains("member-restart-unsafe") {
+    let code = if applied.error_codes.contains("member-restart-unsafe") {
         "member-restart-unsafe"
     } else {
         "member-step-failed"
     };
-    applied.refused(code, &["private network is down on a2", "ip -brief address"])?;
-    on(&lab, "b1", "systemctl stop k3s")?;
-    terraform.write(
+    applied.expect_refusal(code, &["private network is down on a2", "ip -brief address"])?;
+    run_on(&lab, "b1", "systemctl stop k3s")?;
+    terraform.write_file(
         "main.tf",
         &hasty.render().replace("a = 1", "a = 2").replace("60s", "20s"),
     )?;
-    let refused = terraform.coded("apply", &["-target=etcd_k3s_server.this[\"a1\"]"])?;
+    let refused = terraform.run_with_codes("apply", &["-target=etcd_k3s_server.this[\"a1\"]"])?;
     ensure!(
-        refused.text().contains("was not changed") && refused.text().contains("private network is down on a2"),
+        refused.flat_text().contains("was not changed")
+            && refused.flat_text().contains("private network is down on a2"),
         "{refused}"
     );
-    on(&lab, "b1", "systemctl start --no-block k3s")?;
-    on(&lab, "a2", "ip link set eth0 up")?;
+    run_on(&lab, "b1", "systemctl start --no-block k3s")?;
+    run_on(&lab, "a2", "ip link set eth0 up")?;
     terraform.converge(&restarted.render()).map(drop)
 }

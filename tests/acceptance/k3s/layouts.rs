@@ -2,9 +2,9 @@
 
 use super::flannel::{self, Node};
 use super::*;
-use crate::harness::outside::on;
+use crate::harness::observe::run_on;
 use crate::networks::firewalls::{allow_only, flows_with_agents};
-use crate::usage::kubernetes::{self, CURL, FLAGS};
+use crate::usage::kubernetes::{self, API_SERVER_FLAGS, CURL_COMMAND};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
@@ -34,22 +34,22 @@ const LAYOUTS: [Layout; 3] = [
 ];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Store {
+enum K3sStorage {
     Embedded,
     Datastore,
 }
 
 impl Layout {
     /// Sets the firewalls, applies, and starts flannel.
-    fn apply(&self, lab: &Lab, terraform: &Terraform<'_>, store: Store) -> Result<Vec<Node<'static>>> {
+    fn apply(&self, lab: &Lab, terraform: &Terraform<'_>, store: K3sStorage) -> Result<Vec<Node<'static>>> {
         let remote_agents = !self.agents.is_empty();
         let options = format!(", {{ remote_agents = {remote_agents} }}");
         let flows = flows_with_agents(lab, "k3s_flows", self.servers, self.agents, &options)?;
-        let mut k3s = K3s::new(lab, self.servers)?
+        let mut k3s = K3sConfiguration::new(lab, self.servers)?
             .with_pods()
-            .cluster("remote_agents", remote_agents.to_string());
-        if store == Store::Datastore {
-            k3s = k3s.on_members();
+            .with_cluster("remote_agents", remote_agents.to_string());
+        if store == K3sStorage::Datastore {
+            k3s = k3s.with_etcd_datastore();
         }
         // A server that leaves needs its flows until it has left.
         if !remote_agents {
@@ -65,24 +65,24 @@ impl Layout {
         for agent in self.agents {
             nodes.push(Node::agent(lab, agent, &nodes[0])?);
         }
-        flannel::start(lab, &nodes)?;
+        flannel::start_flannel_on_all(lab, &nodes)?;
         Ok(nodes)
     }
 }
 
-fn pods_work_in_each_layout(test: &str, two_interfaces: &[&str], store: Store) -> Result<()> {
-    let lab = lab_with(test, &HOSTS, two_interfaces)?;
-    flannel::prepare(&lab)?;
+fn check_pods_in_each_layout(test: &str, two_interfaces: &[&str], store: K3sStorage) -> Result<()> {
+    let lab = k3s_lab_with_interfaces(test, &HOSTS, two_interfaces)?;
+    flannel::prepare_pod_hosts(&lab)?;
     // Private networks of clouds carry smaller packets than their public ones.
     for host in two_interfaces {
-        on(&lab, host, "ip link set eth0 mtu 1400")?;
+        run_on(&lab, host, "ip link set eth0 mtu 1400")?;
     }
     let terraform = Terraform::new(&lab, "1.11")?;
     for layout in &LAYOUTS {
         let check = || {
             let nodes = layout.apply(&lab, &terraform, store)?;
-            flannel::pods_reach_api_servers(&lab, &nodes, layout.servers)?;
-            flannel::pods_reach_each_other(&lab, &nodes)
+            flannel::assert_pods_reach_api_servers(&lab, &nodes, layout.servers)?;
+            flannel::assert_pods_reach_each_other(&lab, &nodes)
         };
         check().context(layout.name)?;
     }
@@ -91,25 +91,25 @@ fn pods_work_in_each_layout(test: &str, two_interfaces: &[&str], store: Store) -
 
 #[test]
 fn pods_work_on_two_interfaces_with_embedded_etcd() -> Result<()> {
-    pods_work_in_each_layout("k3s-two-own", &HOSTS, Store::Embedded)
+    check_pods_in_each_layout("k3s-two-own", &HOSTS, K3sStorage::Embedded)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_on_two_interfaces_with_a_datastore() -> Result<()> {
-    pods_work_in_each_layout("k3s-two-store", &HOSTS, Store::Datastore)
+    check_pods_in_each_layout("k3s-two-store", &HOSTS, K3sStorage::Datastore)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_behind_nat_with_embedded_etcd() -> Result<()> {
-    pods_work_in_each_layout("k3s-nat-own", &[], Store::Embedded)
+    check_pods_in_each_layout("k3s-nat-own", &[], K3sStorage::Embedded)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_behind_nat_with_a_datastore() -> Result<()> {
-    pods_work_in_each_layout("k3s-nat-store", &[], Store::Datastore)
+    check_pods_in_each_layout("k3s-nat-store", &[], K3sStorage::Datastore)
 }
 
 const KUBECONFIG: &str = "{apiVersion: v1, kind: Config, current-context: it, contexts: [{name: it, context: {cluster: it, user: it}}],
@@ -117,17 +117,17 @@ const KUBECONFIG: &str = "{apiVersion: v1, kind: Config, current-context: it, co
 
 /// Puts a real API server and kube-proxy in the place of the stand-in, with the address that the provider has given it.
 fn start_kubernetes(lab: &Lab, node: &Node<'_>) -> Result<()> {
-    let (host, address, pki) = (node.host, node.advertised()?, "/etc/etcd/main/pki");
-    let flags = FLAGS
+    let (host, address, pki) = (node.host, node.advertised_address()?, "/etc/etcd/main/pki");
+    let flags = API_SERVER_FLAGS
         .replace("10.96.0.0", "10.43.0.0")
         .replace("type=none", "type=lease");
     let script = format!(
         "systemctl stop k3s && systemd-run --unit api /root/kube-apiserver {flags} --advertise-address={address} \
          --etcd-servers=https://127.0.0.1:2379 --etcd-cafile={pki}/client-ca.crt --etcd-certfile={pki}/server.crt --etcd-keyfile={pki}/server.key"
     );
-    on(lab, host, &script)?;
+    run_on(lab, host, &script)?;
     eventually("the API server is ready", || {
-        on(lab, host, &format!("{CURL}/readyz -f")).map(|_| true)
+        run_on(lab, host, &format!("{CURL_COMMAND}/readyz -f")).map(|_| true)
     })?;
     let object = serde_json::json!({
         "metadata": { "name": host },
@@ -135,27 +135,27 @@ fn start_kubernetes(lab: &Lab, node: &Node<'_>) -> Result<()> {
     });
     lab.write_file(host, "/root/kubeconfig", KUBECONFIG.as_bytes())?;
     let script = format!(
-        "{CURL}/api/v1/nodes -f --json '{object}' && systemd-run --unit proxy /root/kube-proxy --kubeconfig=/root/kubeconfig --proxy-mode=nftables \
+        "{CURL_COMMAND}/api/v1/nodes -f --json '{object}' && systemd-run --unit proxy /root/kube-proxy --kubeconfig=/root/kubeconfig --proxy-mode=nftables \
          --cluster-cidr=10.42.0.0/16 --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s \
          --oom-score-adj=0 --hostname-override={host}"
     );
-    on(lab, host, &script).map(drop)
+    run_on(lab, host, &script).map(drop)
 }
 
 #[test]
 #[ignore = "needs Kubernetes: tests/slow kube-proxy"]
-fn real_kube_proxy_leads_pods_to_all_api_servers() -> Result<()> {
-    let lab = lab_with("k3s-proxy", &HOSTS, &HOSTS)?;
-    flannel::prepare(&lab)?;
+fn real_kube_proxy_routes_pods_to_all_api_servers() -> Result<()> {
+    let lab = k3s_lab_with_interfaces("k3s-proxy", &HOSTS, &HOSTS)?;
+    flannel::prepare_pod_hosts(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let nodes = LAYOUTS[1].apply(&lab, &terraform, Store::Datastore)?;
-    let programs = etcd_lab::cache_folder().join("kubernetes/bin");
-    kubernetes::install_on(&lab, &HOSTS, &programs, &["kube-apiserver", "kube-proxy"])?;
+    let nodes = LAYOUTS[1].apply(&lab, &terraform, K3sStorage::Datastore)?;
+    let programs = etcd_lab::cache_dir().join("kubernetes/bin");
+    kubernetes::install_binaries(&lab, &HOSTS, &programs, &["kube-apiserver", "kube-proxy"])?;
     nodes.iter().try_for_each(|node| start_kubernetes(&lab, node))?;
-    let addresses = nodes.iter().map(Node::advertised).collect::<Result<Vec<_>>>()?;
+    let addresses = nodes.iter().map(Node::advertised_address).collect::<Result<Vec<_>>>()?;
     for node in &nodes {
         eventually("kube-proxy knows all API servers", || {
-            let rules = on(&lab, node.host, "nft list table ip kube-proxy")?;
+            let rules = run_on(&lab, node.host, "nft list table ip kube-proxy")?;
             Ok(addresses
                 .iter()
                 .all(|address| rules.contains(&format!("{address}:6443"))))
@@ -163,7 +163,8 @@ fn real_kube_proxy_leads_pods_to_all_api_servers() -> Result<()> {
         // kube-proxy chooses at random. No connection may fail until it has chosen each server.
         let mut missing = addresses.clone();
         for _ in 0..200 {
-            let names = flannel::names_at(&lab, node.host, "ip netns exec pod", "10.43.0.1:443").context(node.host)?;
+            let names = flannel::certificate_names_at(&lab, node.host, "ip netns exec pod", "10.43.0.1:443")
+                .context(node.host)?;
             missing.retain(|address| !names.contains(address));
             if missing.is_empty() {
                 break;
@@ -171,5 +172,5 @@ fn real_kube_proxy_leads_pods_to_all_api_servers() -> Result<()> {
         }
         ensure!(missing.is_empty(), "{} never reached {missing:?}", node.host);
     }
-    flannel::pods_reach_each_other(&lab, &nodes)
+    flannel::assert_pods_reach_each_other(&lab, &nodes)
 }

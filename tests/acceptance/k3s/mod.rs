@@ -5,22 +5,23 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Hairpin, Lab};
+use etcd_lab::{Delay, Hairpin, Lab, LabSpec};
 use serde_json::Value;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::eventually;
-use crate::harness::stripped::stripped;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::eventually;
+use crate::harness::stripped_binary::stripped_copy;
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
 mod addresses;
 mod agents;
+mod binary;
 mod certificates;
+mod data_volumes;
 mod datastore;
-mod field;
 mod firewalls;
 mod flannel;
 mod guide;
@@ -31,67 +32,66 @@ mod layouts;
 mod lost;
 mod names;
 mod objects;
-mod own_data;
 mod pods;
 mod power_cuts;
-mod program;
+mod real_conditions;
 mod refusals;
 mod releases;
 mod removed;
 mod servers;
-mod silence;
+mod silent_connections;
 mod snapshots;
 mod translation;
 mod volumes;
 
-const ETCD: &str = "3.6.16";
+const ETCD_VERSION: &str = "3.6.16";
 /// Where the tests put the program on hosts, and a later version of it.
-const PROGRAM: &str = "/opt/k3s-bin/k3s";
-const NEXT: &str = "/opt/k3s-bin/next/k3s";
+const K3S_BINARY: &str = "/opt/k3s-bin/k3s";
+const NEXT_K3S_BINARY: &str = "/opt/k3s-bin/next/k3s";
 const NEXT_VERSION: &str = "v1.36.4+stand-in";
 
 /// The real program, where there is one.
-fn real() -> Option<PathBuf> {
+fn real_k3s_binary() -> Option<PathBuf> {
     std::env::var_os("K3S_BIN")
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
 }
 
 /// The program that the tests run.
-fn program() -> Result<PathBuf> {
-    real().map_or_else(|| stripped(env!("CARGO_BIN_EXE_k3s-stand-in")), Ok)
+fn k3s_binary() -> Result<PathBuf> {
+    real_k3s_binary().map_or_else(|| stripped_copy(env!("CARGO_BIN_EXE_k3s-stand-in")), Ok)
 }
 
 /// A lab with the program on every host, its sites 50 ms apart and their routers without hairpin.
-fn lab(test: &str, hosts: &[&str]) -> Result<Lab> {
-    lab_with(test, hosts, &[])
+fn k3s_lab(test: &str, hosts: &[&str]) -> Result<Lab> {
+    k3s_lab_with_interfaces(test, hosts, &[])
 }
 
 /// The same, and the hosts of `two_interfaces` have their public address on an interface.
-fn lab_with(test: &str, hosts: &[&str], two_interfaces: &[&str]) -> Result<Lab> {
-    let builder = Builder::standard(&prefix(test))
+fn k3s_lab_with_interfaces(test: &str, hosts: &[&str], two_interfaces: &[&str]) -> Result<Lab> {
+    let builder = LabSpec::standard(&lab_prefix(test))
         .hairpin(Hairpin::Dropped)
-        .two_interfaces(two_interfaces);
-    let lab = builder.only(hosts).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
+        .with_public_interfaces(two_interfaces);
+    let lab = builder.only_hosts(hosts).start()?;
+    lab.set_all_link_delays(Delay::ms(25.0))?;
     for host in hosts {
-        give_program(&lab, host)?;
+        install_k3s_binary(&lab, host)?;
     }
     Ok(lab)
 }
 
-fn give_program(lab: &Lab, host: &str) -> Result<()> {
-    let program = program()?;
+fn install_k3s_binary(lab: &Lab, host: &str) -> Result<()> {
+    let program = k3s_binary()?;
     let bytes = std::fs::read(&program).with_context(|| format!("reading {}", program.display()))?;
-    lab.write_file(host, PROGRAM, &bytes)?;
+    lab.write_file(host, K3S_BINARY, &bytes)?;
     let script = format!(
-        "chmod 755 {PROGRAM}; mkdir -p $(dirname {NEXT}); ln {PROGRAM} {NEXT}; echo {NEXT_VERSION} >{NEXT}.version"
+        "chmod 755 {K3S_BINARY}; mkdir -p $(dirname {NEXT_K3S_BINARY}); ln {K3S_BINARY} {NEXT_K3S_BINARY}; echo {NEXT_VERSION} >{NEXT_K3S_BINARY}.version"
     );
     lab.exec(host, &script)?.ok().map(drop)
 }
 
 /// The process of k3s on each host.
-fn processes(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
+fn k3s_processes(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
     let each = hosts
         .iter()
         .map(|host| lab.exec(host, "systemctl show -p MainPID --value k3s")?.ok());
@@ -99,14 +99,14 @@ fn processes(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
 }
 
 /// How long each step of a test took.
-struct Steps(std::time::Instant);
+struct StepTimer(std::time::Instant);
 
-impl Steps {
+impl StepTimer {
     fn start() -> Self {
         Self(std::time::Instant::now())
     }
 
-    fn done(&mut self, what: &str) {
+    fn log_step(&mut self, what: &str) {
         eprintln!("{:6.1} s  {what}", self.0.elapsed().as_secs_f64());
         self.0 = std::time::Instant::now();
     }
@@ -114,66 +114,66 @@ impl Steps {
 
 /// A k3s cluster `main` of these hosts as a user writes it, with places where a test can put something else.
 #[derive(Clone)]
-struct K3s {
+struct K3sConfiguration {
     base: Configuration,
-    cluster: BTreeMap<String, String>,
-    server: BTreeMap<String, String>,
+    cluster_arguments: BTreeMap<String, String>,
+    server_arguments: BTreeMap<String, String>,
     /// The servers that run k3s, if not all of them.
-    running: Option<Vec<String>>,
-    more: String,
+    k3s_hosts: Option<Vec<String>>,
+    extra_hcl: String,
 }
 
-impl K3s {
+impl K3sConfiguration {
     fn new(lab: &Lab, hosts: &[&str]) -> Result<Self> {
         Ok(Self {
-            base: Configuration::new(lab, hosts, ETCD)?.only_servers(),
-            cluster: BTreeMap::new(),
-            server: BTreeMap::from([
-                ("install".to_owned(), format!("{{ host_path = {} }}", quoted(PROGRAM))),
+            base: Configuration::new(lab, hosts, ETCD_VERSION)?.only_servers(),
+            cluster_arguments: BTreeMap::new(),
+            server_arguments: BTreeMap::from([
+                ("install".to_owned(), format!("{{ host_path = {} }}", hcl_string(K3S_BINARY))),
                 (
                     "config".to_owned(),
                     "{ \"disable-agent\" = \"true\", \"flannel-backend\" = \"none\", \"disable\" = jsonencode([\"traefik\", \"servicelb\"]) }"
                         .to_owned(),
                 ),
-                ("on_destroy".to_owned(), quoted("delete_data")),
+                ("on_destroy".to_owned(), hcl_string("delete_data")),
             ]),
-            running: None,
-            more: String::new(),
+            k3s_hosts: None,
+            extra_hcl: String::new(),
         })
     }
 
-    fn running(mut self, hosts: &[&str]) -> Self {
-        self.running = Some(hosts.iter().map(|host| (*host).to_owned()).collect());
+    fn running_on(mut self, hosts: &[&str]) -> Self {
+        self.k3s_hosts = Some(hosts.iter().map(|host| (*host).to_owned()).collect());
         self
     }
 
-    fn server(mut self, name: &str, expression: impl Into<String>) -> Self {
-        self.server.insert(name.to_owned(), expression.into());
+    fn with_server(mut self, name: &str, expression: impl Into<String>) -> Self {
+        self.server_arguments.insert(name.to_owned(), expression.into());
         self
     }
 
-    fn cluster(mut self, name: &str, expression: impl Into<String>) -> Self {
-        self.cluster.insert(name.to_owned(), expression.into());
+    fn with_cluster(mut self, name: &str, expression: impl Into<String>) -> Self {
+        self.cluster_arguments.insert(name.to_owned(), expression.into());
         self
     }
 
     /// Runs k3s on the `etcd_member` of each server.
-    fn on_members(mut self) -> Self {
+    fn with_etcd_datastore(mut self) -> Self {
         let pki = "/etc/etcd/main/pki";
         let files = format!(
             "ca_file = \"{pki}/client-ca.crt\", cert_file = \"{pki}/server.crt\", key_file = \"{pki}/server.key\""
         );
         self.base.only_servers = false;
-        self.cluster(
+        self.with_cluster(
             "datastore",
             format!("{{ endpoint = \"https://127.0.0.1:2379\", {files} }}"),
         )
-        .server("depends_on", "[etcd_member.this]")
+        .with_server("depends_on", "[etcd_member.this]")
     }
 
     /// Has the servers run pods, with k3s' defaults.
     fn with_pods(self) -> Self {
-        self.server("config", "{}")
+        self.with_server("config", "{}")
     }
 
     fn render(&self) -> String {
@@ -192,33 +192,33 @@ impl K3s {
             text,
             "resource \"etcd_k3s_cluster\" \"main\" {{\n  name = \"main\"\n  servers = {{ {} }}\n{}}}",
             servers.join(", "),
-            arguments(&self.cluster)
+            arguments(&self.cluster_arguments)
         );
         let all = || names.iter().map(|name| (*name).clone()).collect();
-        let running: Vec<String> = self.running.clone().unwrap_or_else(all);
-        let running: Vec<String> = running.iter().map(|name| quoted(name)).collect();
+        let running: Vec<String> = self.k3s_hosts.clone().unwrap_or_else(all);
+        let running: Vec<String> = running.iter().map(|name| hcl_string(name)).collect();
         let _ = writeln!(
             text,
             "resource \"etcd_k3s_server\" \"this\" {{\n  for_each = toset([{}])\n  cluster = etcd_k3s_cluster.main\n  server = each.key\n{}}}",
             running.join(", "),
-            arguments(&self.server)
+            arguments(&self.server_arguments)
         );
-        text + &self.more
+        text + &self.extra_hcl
     }
 }
 
 /// `etcdctl` as a client of the etcd at this address, with the certificate that k3s has for that.
-fn etcdctl(address: &str) -> String {
+fn etcdctl_command(address: &str) -> String {
     let tls = "/var/lib/rancher/k3s/server/tls/etcd";
     format!(
-        "env ETCDCTL_API=3 /opt/etcd/{ETCD}/etcdctl --endpoints=https://{address}:2379 --cacert={tls}/server-ca.crt --cert={tls}/client.crt \
+        "env ETCDCTL_API=3 /opt/etcd/{ETCD_VERSION}/etcdctl --endpoints=https://{address}:2379 --cacert={tls}/server-ca.crt --cert={tls}/client.crt \
          --key={tls}/client.key"
     )
 }
 
 /// Runs `etcdctl` on the host as a client of the etcd in its k3s.
-fn ctl(lab: &Lab, host: &str, arguments: &str) -> Result<String> {
-    let command = etcdctl("127.0.0.1");
+fn k3s_etcdctl(lab: &Lab, host: &str, arguments: &str) -> Result<String> {
+    let command = etcdctl_command("127.0.0.1");
     lab.exec(
         host,
         // k3s has an election timeout of five seconds.
@@ -229,8 +229,8 @@ fn ctl(lab: &Lab, host: &str, arguments: &str) -> Result<String> {
 }
 
 /// The voters' names of servers and addresses in their peer URLs, as the host's member has them.
-fn voters(lab: &Lab, host: &str) -> Result<BTreeMap<String, String>> {
-    let listed: Value = serde_json::from_str(&ctl(lab, host, "member list -w json")?)?;
+fn voter_addresses(lab: &Lab, host: &str) -> Result<BTreeMap<String, String>> {
+    let listed: Value = serde_json::from_str(&k3s_etcdctl(lab, host, "member list -w json")?)?;
     let members = listed["members"].as_array().cloned().unwrap_or_default();
     let voters = members
         .iter()
@@ -249,8 +249,8 @@ fn voters(lab: &Lab, host: &str) -> Result<BTreeMap<String, String>> {
 }
 
 /// Checks that exactly these hosts vote, and that each one reads the writes of every other.
-fn one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, String>> {
-    let all = voters(lab, hosts.first().context("no hosts")?)?;
+fn assert_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, String>> {
+    let all = voter_addresses(lab, hosts.first().context("no hosts")?)?;
     let names: BTreeSet<&str> = all.keys().map(String::as_str).collect();
     ensure!(
         names == hosts.iter().copied().collect(),
@@ -260,10 +260,10 @@ fn one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, String>> {
         .duration_since(std::time::UNIX_EPOCH)?
         .as_nanos();
     for writer in hosts {
-        ctl(lab, writer, &format!("put /seen/{stamp}/{writer} {writer}"))?;
+        k3s_etcdctl(lab, writer, &format!("put /seen/{stamp}/{writer} {writer}"))?;
     }
     for reader in hosts {
-        let read = ctl(lab, reader, &format!("get --prefix --print-value-only /seen/{stamp}/"))?;
+        let read = k3s_etcdctl(lab, reader, &format!("get --prefix --print-value-only /seen/{stamp}/"))?;
         let read: BTreeSet<&str> = read.lines().collect();
         ensure!(read == hosts.iter().copied().collect(), "{reader} reads {read:?}");
     }
@@ -271,12 +271,12 @@ fn one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, String>> {
 }
 
 /// The same, once that is so.
-fn becomes_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<()> {
-    eventually("one cluster", || one_cluster(lab, hosts).map(|_| true))
+fn wait_for_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<()> {
+    eventually("one cluster", || assert_one_cluster(lab, hosts).map(|_| true))
 }
 
 /// The addresses to which packets of the host's connections with port 2380 really go, as its connection tracking has them or else `ss`.
-fn reached(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
+fn connected_peer_addresses(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
     let text = lab.exec(host, "ss -Htn state established dport = :2380")?.ok()?;
     let peers = text.lines().filter_map(|line| {
         line.split_whitespace()

@@ -1,32 +1,32 @@
 //! Servers that are created before they are destroyed, a cluster at another address in the configuration, and one that is protected.
 
 use super::*;
-use crate::changes::deposed::{DEPENDS, apply_with, killed_in_between};
+use crate::changes::deposed::{DEPENDENT_RESOURCE_HCL, apply_with_parallelism, kill_between_creates_and_deletes};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 /// The process of k3s on each server.
-fn processes(lab: &Lab) -> Result<Vec<String>> {
+fn k3s_processes(lab: &Lab) -> Result<Vec<String>> {
     let show = "systemctl show -p MainPID --value k3s";
     HOSTS.iter().map(|host| lab.exec(host, show)?.ok()).collect()
 }
 
 #[test]
 fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
-    let lab = lab("k3s-import", &HOSTS)?;
+    let lab = k3s_lab("k3s-import", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let text = K3s::new(&lab, &HOSTS)?.render();
-    terraform.configure(&text)?;
+    let text = K3sConfiguration::new(&lab, &HOSTS)?.render();
+    terraform.write_config_and_init(&text)?;
     terraform.apply()?;
-    let (before, members) = (processes(&lab)?, one_cluster(&lab, &HOSTS)?);
-    terraform.forget()?;
+    let (before, members) = (k3s_processes(&lab)?, assert_one_cluster(&lab, &HOSTS)?);
+    terraform.delete_state()?;
     let refused = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     ensure!(!refused.success(), "{}", refused.stdout);
 
     // By identity too. The servers of Terraform are in the new state by now.
     let mut imports = format!(
         "locals {{\n  servers = {}\n}}\nimport {{\n  to = etcd_k3s_cluster.main\n  id = jsonencode({{ name = \"main\", servers = local.servers }})\n}}\n",
-        crate::takeover::adoption::servers(&lab, &HOSTS)?
+        crate::takeover::adoption::servers_for_import(&lab, &HOSTS)?
     );
     for host in HOSTS {
         let _ = writeln!(
@@ -34,12 +34,12 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
             "import {{\n  to = etcd_k3s_server.this[{host:?}]\n  identity = {{ cluster = \"main\", server = {host:?}, servers = jsonencode(local.servers) }}\n}}"
         );
     }
-    terraform.write("main.tf", &(text.clone() + &imports))?;
+    terraform.write_file("main.tf", &(text.clone() + &imports))?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(planned.contains("4 to import, 0 to add"), "{planned}");
 
     // The blocks are taken as they are said.
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &(text.clone() + &crate::messages::advice::import_blocks(&refused.stderr)?),
     )?;
@@ -49,14 +49,17 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
         applied.contains("4 imported, 0 added, 3 changed, 0 destroyed"),
         "{applied}"
     );
-    terraform.write("main.tf", &text)?;
-    terraform.nothing_to_do()?;
-    ensure!(processes(&lab)? == before, "k3s was restarted");
-    ensure!(one_cluster(&lab, &HOSTS)? == members, "members have other addresses");
+    terraform.write_file("main.tf", &text)?;
+    terraform.assert_empty_plan()?;
+    ensure!(k3s_processes(&lab)? == before, "k3s was restarted");
+    ensure!(
+        assert_one_cluster(&lab, &HOSTS)? == members,
+        "members have other addresses"
+    );
 
     // It is a cluster like any other from then on. The plan warns once before a step that can't be undone.
-    let next = K3s::new(&lab, &HOSTS)?.server("version", quoted("v1.37.1+stand-in"));
-    terraform.write("main.tf", &next.render())?;
+    let next = K3sConfiguration::new(&lab, &HOSTS)?.with_server("version", hcl_string("v1.37.1+stand-in"));
+    terraform.write_file("main.tf", &next.render())?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let warning = "Cluster main can't be downgraded from k3s v1.37 to v1.36";
     ensure!(planned.matches(warning).count() == 1, "{planned}");
@@ -67,19 +70,19 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
     ] {
         for host in HOSTS {
             let script = format!(
-                "mkdir -p /opt/k3s-bin/other; ln -f {PROGRAM} /opt/k3s-bin/other/k3s; echo {version} >/opt/k3s-bin/other/k3s.version"
+                "mkdir -p /opt/k3s-bin/other; ln -f {K3S_BINARY} /opt/k3s-bin/other/k3s; echo {version} >/opt/k3s-bin/other/k3s.version"
             );
             lab.exec(host, &script)?.ok()?;
         }
-        terraform.write("main.tf", &text.replace(PROGRAM, "/opt/k3s-bin/other/k3s"))?;
-        let refused = terraform.apply_fails()?;
+        terraform.write_file("main.tf", &text.replace(K3S_BINARY, "/opt/k3s-bin/other/k3s"))?;
+        let refused = terraform.apply_expecting_failure()?;
         ensure!(
             refused.split_whitespace().collect::<Vec<_>>().join(" ").contains(says),
             "{refused}"
         );
     }
-    ensure!(processes(&lab)? == before, "k3s was restarted");
-    terraform.write("main.tf", &text)?;
+    ensure!(k3s_processes(&lab)? == before, "k3s was restarted");
+    terraform.write_file("main.tf", &text)?;
     terraform.destroy()?;
     for host in HOSTS {
         let left = leftovers(&lab, host)?;
@@ -90,16 +93,16 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
-    let lab = lab("k3s-objects", &HOSTS)?;
+fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
+    let lab = k3s_lab("k3s-objects", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = K3s::new(&lab, &HOSTS)?.cluster("deletion_protection", "true");
-    terraform.configure(&three.render())?;
+    let three = K3sConfiguration::new(&lab, &HOSTS)?.with_cluster("deletion_protection", "true");
+    terraform.write_config_and_init(&three.render())?;
     terraform.apply()?;
-    terraform.untouched()?;
-    terraform.nothing_to_do()?;
-    terraform.untouched()?;
-    let processes = || processes(&lab);
+    terraform.assert_refresh_changes_nothing()?;
+    terraform.assert_empty_plan()?;
+    terraform.assert_refresh_changes_nothing()?;
+    let processes = || k3s_processes(&lab);
     let before = processes()?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let server = "server = each.key\n";
@@ -107,7 +110,7 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
         server,
         &format!("{server}  lifecycle {{ create_before_destroy = true }}\n"),
     );
-    terraform.write("main.tf", &first)?;
+    terraform.write_file("main.tf", &first)?;
     for replaced in [&HOSTS[1..2], &HOSTS[..]] {
         let addresses: Vec<String> = replaced
             .iter()
@@ -120,22 +123,22 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
             said.contains(&format!("{0} added, 0 changed, {0} destroyed", replaced.len())),
             "{said}"
         );
-        one_cluster(&lab, &HOSTS)?;
+        assert_one_cluster(&lab, &HOSTS)?;
         ensure!(processes()? == before, "k3s was restarted");
-        terraform.nothing_to_do()?;
+        terraform.assert_empty_plan()?;
     }
 
     // Killed between the creates and the deletes; with one server down afterwards; and with another name of the block.
     let trigger = "  lifecycle { replace_triggered_by = [terraform_data.trigger] }\n";
-    let depends = DEPENDS.replace("etcd_member", "etcd_k3s_server");
+    let depends = DEPENDENT_RESOURCE_HCL.replace("etcd_member", "etcd_k3s_server");
     let inherited = three.render().replace(server, &format!("{server}{trigger}")) + &depends;
-    terraform.configure(&inherited)?;
+    terraform.write_config_and_init(&inherited)?;
     terraform.apply()?;
     for (round, down) in [(2, false), (3, true)] {
-        killed_in_between(&terraform, &inherited, round)?;
+        kill_between_creates_and_deletes(&terraform, &inherited, round)?;
         if down {
             lab.power_off("b1")?;
-            terraform.judge.accept("machine-not-checked");
+            terraform.checker.allow_degraded_on("machine-not-checked");
         }
         let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
         let said = said.ok()?;
@@ -143,25 +146,25 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
         if down {
             lab.power_on("b1")?;
         }
-        becomes_one_cluster(&lab, &HOSTS)?;
+        wait_for_one_cluster(&lab, &HOSTS)?;
     }
-    terraform.write("main.tf", &three.render())?;
+    terraform.write_file("main.tf", &three.render())?;
     terraform.apply()?;
     let before = processes()?;
     let named = three
         .render()
         .replace("\"etcd_k3s_server\" \"this\"", "\"etcd_k3s_server\" \"other\"");
     for text in [named, three.render()] {
-        terraform.write("main.tf", &text)?;
+        terraform.write_file("main.tf", &text)?;
         let said = terraform.apply()?;
         ensure!(said.contains("3 added, 0 changed, 3 destroyed"), "{said}");
         ensure!(processes()? == before, "k3s was restarted");
-        one_cluster(&lab, &HOSTS)?;
-        terraform.nothing_to_do()?;
+        assert_one_cluster(&lab, &HOSTS)?;
+        terraform.assert_empty_plan()?;
     }
 
     let refused = |text: &str, arguments: &[&str]| -> Result<String> {
-        terraform.write("main.tf", text)?;
+        terraform.write_file("main.tf", text)?;
         let said = terraform.run(&[&["plan", "-input=false", "-no-color"], arguments].concat())?;
         ensure!(!said.success(), "{}", said.stdout);
         Ok(said.stderr.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -181,40 +184,40 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
     let said = refused(&three.render(), &["-destroy"])?;
     ensure!(said.contains("is protected from being"), "{said}");
     ensure!(processes()? == before, "k3s was restarted");
-    let free = three.cluster("deletion_protection", "false");
-    terraform.write("main.tf", &free.render())?;
+    let free = three.with_cluster("deletion_protection", "false");
+    terraform.write_file("main.tf", &free.render())?;
     terraform.apply()?;
     // Terraform deletes all servers before it creates one.
-    ctl(&lab, "a1", "put /kept kept")?;
+    k3s_etcdctl(&lab, "a1", "put /kept kept")?;
     let named = free
         .render()
         .replace("\"etcd_k3s_server\" \"this\"", "\"etcd_k3s_server\" \"other\"");
-    terraform.write("main.tf", &named)?;
-    let said = apply_with(&terraform, 1)?;
+    terraform.write_file("main.tf", &named)?;
+    let said = apply_with_parallelism(&terraform, 1)?;
     ensure!(said.contains("3 added, 0 changed, 3 destroyed"), "{said}");
-    one_cluster(&lab, &HOSTS)?;
+    assert_one_cluster(&lab, &HOSTS)?;
     ensure!(
-        ctl(&lab, "b1", "get /kept")?.contains("kept\nkept"),
+        k3s_etcdctl(&lab, "b1", "get /kept")?.contains("kept\nkept"),
         "another cluster was founded"
     );
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     let written = writer.stop()?;
     eprintln!("{written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     // Stopped k3s holds what a new cluster would set aside.
     for host in HOSTS {
         lab.exec(host, "systemctl stop k3s")?.ok()?;
     }
     terraform.run(&["taint", "etcd_k3s_cluster.main"])?.ok()?;
-    let refused = terraform.apply_fails()?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains("terraform untaint"), "{refused}");
     terraform.run(&["untaint", "etcd_k3s_cluster.main"])?.ok()?;
     terraform.apply()?;
-    becomes_one_cluster(&lab, &HOSTS)?;
+    wait_for_one_cluster(&lab, &HOSTS)?;
     ensure!(
-        ctl(&lab, "b1", "get /kept")?.contains("kept\nkept"),
+        k3s_etcdctl(&lab, "b1", "get /kept")?.contains("kept\nkept"),
         "another cluster was founded"
     );
     terraform.destroy()?;

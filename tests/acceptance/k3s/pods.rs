@@ -1,20 +1,20 @@
 //! What pods and flannel need of a server.
 
 use super::*;
-use crate::harness::outside::on;
+use crate::harness::observe::run_on;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_ends_containers_in_other_control_groups() -> Result<()> {
-    let lab = lab("k3s-shim", &["a1"])?;
+    let lab = k3s_lab("k3s-shim", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.converge(&K3s::new(&lab, &["a1"])?.render())?;
+    terraform.converge(&K3sConfiguration::new(&lab, &["a1"])?.render())?;
     let shim = "echo $$ >/sys/fs/cgroup/system.slice/k3s.service/cgroup.procs; mkdir /sys/fs/cgroup/container
         sh -c 'echo $$ >/sys/fs/cgroup/container/cgroup.procs; sleep 1000 & wait' & wait";
     lab.write_file("a1", "/root/shim", shim.as_bytes())?;
-    on(&lab, "a1", "setsid sh /root/shim </dev/null >/dev/null 2>&1 &")?;
+    run_on(&lab, "a1", "setsid sh /root/shim </dev/null >/dev/null 2>&1 &")?;
     let running = || {
-        Ok(on(
+        Ok(run_on(
             &lab,
             "a1",
             "cat /sys/fs/cgroup/container/cgroup.procs 2>/dev/null || true",
@@ -32,38 +32,38 @@ fn a_destroy_ends_containers_in_other_control_groups() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()> {
-    const TWO: [&str; 2] = ["a1", "a2"];
-    let lab = lab("k3s-encrypt", &TWO)?;
+    const TWO_HOSTS: [&str; 2] = ["a1", "a2"];
+    let lab = k3s_lab("k3s-encrypt", &TWO_HOSTS)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let plain = K3s::new(&lab, &TWO)?;
+    let plain = K3sConfiguration::new(&lab, &TWO_HOSTS)?;
     terraform.converge(&plain.render())?;
-    let before = processes(&lab, &TWO)?;
-    let encrypted = plain.server(
+    let before = k3s_processes(&lab, &TWO_HOSTS)?;
+    let encrypted = plain.with_server(
         "config",
-        servers::options(", \"secrets-encryption\" = \"true\"", "", ""),
+        servers::k3s_config_hcl(", \"secrets-encryption\" = \"true\"", "", ""),
     );
-    terraform.write("main.tf", &encrypted.render())?;
+    terraform.write_file("main.tf", &encrypted.render())?;
     let commands = [
         "k3s secrets-encrypt enable",
         "k3s secrets-encrypt rotate-keys",
         "restart_triggers",
     ];
     terraform
-        .coded("apply", &[])?
-        .refused("k3s-no-encryption-key", &commands)?;
-    ensure!(processes(&lab, &TWO)? == before);
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-no-encryption-key", &commands)?;
+    ensure!(k3s_processes(&lab, &TWO_HOSTS)? == before);
 
     let [enable, rotate, restart] = commands;
-    on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {enable}"))?;
+    run_on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {enable}"))?;
     terraform.apply()?;
     terraform
-        .coded("plan", &[])?
-        .warned("secrets-not-encrypted", &[rotate])?;
-    on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {rotate}"))?;
-    terraform.converge(&encrypted.server(restart, "{ keys = 1 }").render())?;
+        .run_with_codes("plan", &[])?
+        .expect_warning("secrets-not-encrypted", &[rotate])?;
+    run_on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {rotate}"))?;
+    terraform.converge(&encrypted.with_server(restart, "{ keys = 1 }").render())?;
     let mut files = BTreeSet::new();
-    for host in TWO {
-        files.insert(on(
+    for host in TWO_HOSTS {
+        files.insert(run_on(
             &lab,
             host,
             "grep secret /var/lib/rancher/k3s/server/cred/encryption-config.json",
@@ -76,18 +76,22 @@ fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()>
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn an_installed_program_gets_the_label_of_k3s_at_each_start() -> Result<()> {
-    let lab = lab("k3s-label", &["a1"])?;
+fn an_installed_binary_gets_the_selinux_label_of_k3s_at_each_start() -> Result<()> {
+    let lab = k3s_lab("k3s-label", &["a1"])?;
     lab.write_file(
         "a1",
         "/usr/local/bin/chcon",
         b"#!/bin/sh\necho \"$*\" >>/root/labelled\nexit 1\n",
     )?;
-    on(&lab, "a1", "chmod 755 /usr/local/bin/chcon")?;
+    run_on(&lab, "a1", "chmod 755 /usr/local/bin/chcon")?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let upload = format!("{{ upload = {} }}", quoted(&program()?.display().to_string()));
-    terraform.converge(&K3s::new(&lab, &["a1"])?.server("install", upload).render())?;
-    let labelled = on(
+    let upload = format!("{{ upload = {} }}", hcl_string(&k3s_binary()?.display().to_string()));
+    terraform.converge(
+        &K3sConfiguration::new(&lab, &["a1"])?
+            .with_server("install", upload)
+            .render(),
+    )?;
+    let labelled = run_on(
         &lab,
         "a1",
         "rm /root/labelled && systemctl restart k3s && cat /root/labelled",
@@ -101,48 +105,51 @@ fn an_installed_program_gets_the_label_of_k3s_at_each_start() -> Result<()> {
 }
 
 /// An `ip` for which WireGuard works, except for the interface with this name.
-pub(super) fn wireguard_fails_for(lab: &Lab, host: &str, name: &str) -> Result<()> {
+pub(super) fn fake_wireguard_failure(lab: &Lab, host: &str, name: &str) -> Result<()> {
     let ip = format!(
         "#!/bin/sh\ncase $* in *' {name}'*) exit 2 ;; *etcd-k3s-try* | *wireguard) exit 0 ;; esac\nexec /usr/bin/ip \"$@\"\n"
     );
     lab.write_file(host, "/usr/local/sbin/ip", ip.as_bytes())?;
-    on(lab, host, "chmod 755 /usr/local/sbin/ip").map(drop)
+    run_on(lab, host, "chmod 755 /usr/local/sbin/ip").map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn wireguard_is_tried_and_an_exit_after_ready_is_a_failure() -> Result<()> {
-    let lab = lab("k3s-wireguard", &["a1"])?;
+fn wireguard_is_tested_and_an_exit_after_ready_is_a_failure() -> Result<()> {
+    let lab = k3s_lab("k3s-wireguard", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let k3s = K3s::new(&lab, &["a1"])?.server("config", r#"{ "flannel-backend" = "wireguard-native" }"#);
-    terraform.configure(&k3s.render())?;
-    wireguard_fails_for(&lab, "a1", "etcd-k3s-try")?;
+    let k3s =
+        K3sConfiguration::new(&lab, &["a1"])?.with_server("config", r#"{ "flannel-backend" = "wireguard-native" }"#);
+    terraform.write_config_and_init(&k3s.render())?;
+    fake_wireguard_failure(&lab, "a1", "etcd-k3s-try")?;
     terraform
-        .coded("apply", &[])?
-        .refused("k3s-no-wireguard", &["modprobe wireguard"])?;
-    on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
-    wireguard_fails_for(&lab, "a1", "flannel-wg")?;
-    let said = terraform.apply_fails()?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-no-wireguard", &["modprobe wireguard"])?;
+    run_on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
+    fake_wireguard_failure(&lab, "a1", "flannel-wg")?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(said.contains("flannel exited"), "{said}");
-    wireguard_fails_for(&lab, "a1", "nothing")?;
+    fake_wireguard_failure(&lab, "a1", "nothing")?;
     terraform.apply().map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
-    let lab = lab("k3s-half", &["a1", "a2"])?;
+    let lab = k3s_lab("k3s-half", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3s::new(&lab, &["a1", "a2"])?.server("config", "{}");
-    wireguard_fails_for(&lab, "a1", "nothing")?;
+    let k3s = K3sConfiguration::new(&lab, &["a1", "a2"])?.with_server("config", "{}");
+    fake_wireguard_failure(&lab, "a1", "nothing")?;
     terraform.converge(&k3s.render())?;
-    on(
+    run_on(
         &lab,
         "a2",
         "ip link show flannel.1 || ip link add flannel.1 type vxlan id 1",
     )?;
-    wireguard_fails_for(&lab, "a2", "etcd-k3s-try")?;
-    terraform.write("main.tf", &k3s.cluster("remote_agents", "true").render())?;
-    terraform.coded("apply", &[])?.refused("k3s-no-wireguard", &["a2"])?;
-    on(&lab, "a1", "! grep -r wireguard /etc/rancher/k3s").map(drop)
+    fake_wireguard_failure(&lab, "a2", "etcd-k3s-try")?;
+    terraform.write_file("main.tf", &k3s.with_cluster("remote_agents", "true").render())?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-no-wireguard", &["a2"])?;
+    run_on(&lab, "a1", "! grep -r wireguard /etc/rancher/k3s").map(drop)
 }

@@ -1,27 +1,27 @@
 //! Servers come, go, are lost and replaced, and restarted one at a time.
 
 use super::*;
-use crate::failures::dead_server::command;
+use crate::failures::dead_server::advised_cleanup_command;
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::extent::Extent;
-use crate::harness::printed::{flat_output_and_exit_code, has};
+use crate::harness::extent::TestExtent;
+use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
 use crate::scripts::flows::{K3S, Recording};
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 
 /// The `config` of all servers, with extra options for one of them.
-pub(super) fn options(all: &str, of: &str, beside: &str) -> String {
+pub(super) fn k3s_config_hcl(all: &str, of: &str, beside: &str) -> String {
     let base = format!(
         "{{ \"disable-agent\" = \"true\", \"flannel-backend\" = \"none\", \"disable\" = jsonencode([\"traefik\"]){all} }}"
     );
     match of {
         "" => base,
-        of => format!("merge({base}, each.key == {} ? {{ {beside} }} : {{}})", quoted(of)),
+        of => format!("merge({base}, each.key == {} ? {{ {beside} }} : {{}})", hcl_string(of)),
     }
 }
 
 /// From when to when each was not serving at its last restart: no two at a time.
-fn restarted_one_at_a_time(lab: &Lab, hosts: &[&str]) -> Result<()> {
+fn assert_restarts_did_not_overlap(lab: &Lab, hosts: &[&str]) -> Result<()> {
     let mut pauses = Vec::new();
     for host in hosts {
         let script = "systemctl show -p ActiveExitTimestampMonotonic --value k3s; systemctl show -p ActiveEnterTimestampMonotonic --value k3s";
@@ -42,53 +42,53 @@ fn restarted_one_at_a_time(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 #[test]
 fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
-    come_and_go("k3s-go", Extent::Core)
+    check_servers_join_and_leave("k3s-go", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
-    come_and_go("k3s-go-whole", Extent::Full)
+    check_servers_join_and_leave("k3s-go-whole", TestExtent::Full)
 }
 
-fn come_and_go(name: &str, extent: Extent) -> Result<()> {
-    let lab = lab(name, extent.pick(&HOSTS[..3], &HOSTS[..]))?;
+fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
+    let lab = k3s_lab(name, extent.pick(&HOSTS[..3], &HOSTS[..]))?;
     let mut terraform = Terraform::new(&lab, "1.11")?;
     let recording = Recording::start(&mut terraform)?;
-    let mut steps = Steps::start();
-    let two = K3s::new(&lab, &["a1", "a2"])?;
-    terraform.configure(&two.render())?;
+    let mut steps = StepTimer::start();
+    let two = K3sConfiguration::new(&lab, &["a1", "a2"])?;
+    terraform.write_config_and_init(&two.render())?;
     // One call at a time: the first server founds, and none waits for a later one.
     terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
-    terraform.nothing_to_do()?;
-    let first = one_cluster(&lab, &["a1", "a2"])?;
+    terraform.assert_empty_plan()?;
+    let first = assert_one_cluster(&lab, &["a1", "a2"])?;
     ensure!(first["a1"] == "10.0.0.11" && first["a2"] == "10.0.0.12", "{first:?}");
-    steps.done("two found");
+    steps.log_step("two found");
     let writer = Writer::start(&lab, &["a1", "a2"])?;
 
     // Options that need a new cluster, or that differ between servers, are refused at their attribute.
     for (config, words) in [
         (
-            options(", \"service-cidr\" = \"10.96.0.0/16\"", "", ""),
+            k3s_config_hcl(", \"service-cidr\" = \"10.96.0.0/16\"", "", ""),
             [
                 "service-cidr of a k3s cluster can't be changed",
                 "On server a2, service-cidr",
             ],
         ),
         (
-            options("", "a2", "\"disable-network-policy\" = \"true\""),
+            k3s_config_hcl("", "a2", "\"disable-network-policy\" = \"true\""),
             [
                 "differ in disable-network-policy",
                 "All servers of a k3s cluster must have the same value",
             ],
         ),
     ] {
-        terraform.write("main.tf", &two.clone().server("config", config).render())?;
+        terraform.write_file("main.tf", &two.clone().with_server("config", config).render())?;
         let complaints = terraform.apply_errors()?;
         let points_to = |one: &&ErrorDiagnostic| {
-            one.address.starts_with("etcd_k3s_server.this") && one.code.trim_start().starts_with("config")
+            one.address.starts_with("etcd_k3s_server.this") && one.source_snippet.trim_start().starts_with("config")
         };
         ensure!(
             complaints
@@ -98,19 +98,19 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
             "{complaints:#?}"
         );
     }
-    steps.done("two plans are refused");
+    steps.log_step("two plans are refused");
 
     // One comes whose server has the address that a1 has; a1 keeps it, as etcd has stored it. A second network changes the shared options, so the new
     // server waits until the others have restarted.
-    let three = K3s::new(&lab, &["a1", "a2", "b1"])?;
-    terraform.write("main.tf", &three.render())?;
+    let three = K3sConfiguration::new(&lab, &["a1", "a2", "b1"])?;
+    terraform.write_file("main.tf", &three.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    let all = one_cluster(&lab, &["a1", "a2", "b1"])?;
+    terraform.assert_empty_plan()?;
+    let all = assert_one_cluster(&lab, &["a1", "a2", "b1"])?;
     ensure!(all["a1"] == "10.0.0.11" && all["b1"] == "100.64.77.1", "{all:?}");
-    restarted_one_at_a_time(&lab, &["a1", "a2"])?;
-    writer.through("b1");
-    steps.done("a third one of another network joins");
+    assert_restarts_did_not_overlap(&lab, &["a1", "a2"])?;
+    writer.add_host("b1");
+    steps.log_step("a third one of another network joins");
 
     // The first one loses its data, power cut and all: no second cluster, and it comes back as a new member.
     lab.exec(
@@ -124,31 +124,31 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         Ok(status.stdout.trim() == "78")
     })?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &["a1", "a2", "b1"])?;
-    steps.done("the first one lost its data and is back");
-    if extent == Extent::Core {
-        writer.stop()?.nothing_lost()?;
-        leaves(&lab, &terraform, three, "b1", &["a1", "a2"])?;
-        destroys(&lab, &terraform, &HOSTS[..3])?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &["a1", "a2", "b1"])?;
+    steps.log_step("the first one lost its data and is back");
+    if extent == TestExtent::Core {
+        writer.stop()?.assert_nothing_lost()?;
+        remove_k3s_from_host(&lab, &terraform, three, "b1", &["a1", "a2"])?;
+        destroy_and_assert_clean(&lab, &terraform, &HOSTS[..3])?;
         return recording.compare(&lab, &K3S);
     }
 
     // Another program and other options: one server at a time, while the others serve.
-    let upgraded = |k3s: K3s| {
+    let upgraded = |k3s: K3sConfiguration| {
         let k3s = k3s
-            .server("config", options("", "", ""))
-            .server("install", format!("{{ host_path = {} }}", quoted(NEXT)));
-        match real() {
+            .with_server("config", k3s_config_hcl("", "", ""))
+            .with_server("install", format!("{{ host_path = {} }}", hcl_string(NEXT_K3S_BINARY)));
+        match real_k3s_binary() {
             Some(_) => k3s,
-            None => k3s.server("version", quoted(NEXT_VERSION)),
+            None => k3s.with_server("version", hcl_string(NEXT_VERSION)),
         }
     };
-    terraform.write("main.tf", &upgraded(three).render())?;
+    terraform.write_file("main.tf", &upgraded(three).render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &["a1", "a2", "b1"])?;
-    restarted_one_at_a_time(&lab, &["a1", "a2", "b1"])?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &["a1", "a2", "b1"])?;
+    assert_restarts_did_not_overlap(&lab, &["a1", "a2", "b1"])?;
     for host in ["a1", "a2", "b1"] {
         let runs = lab
             .exec(
@@ -156,19 +156,19 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
                 "tr '\\0' ' ' </proc/$(systemctl show -p MainPID --value k3s)/cmdline",
             )?
             .ok()?;
-        let runs_next = real().is_some() || runs.contains(NEXT);
+        let runs_next = real_k3s_binary().is_some() || runs.contains(NEXT_K3S_BINARY);
         ensure!(runs_next, "{host} runs {runs}");
     }
-    steps.done("three upgraded");
+    steps.log_step("three upgraded");
 
     // The first one is lost, and replaced by another machine of another site, in one apply.
-    writer.without("a1");
+    writer.remove_host("a1");
     lab.power_off("a1")?;
-    let replaced = upgraded(K3s::new(&lab, &["a2", "b1", "c1"])?);
-    terraform.write("main.tf", &replaced.render())?;
+    let replaced = upgraded(K3sConfiguration::new(&lab, &["a2", "b1", "c1"])?);
+    terraform.write_file("main.tf", &replaced.render())?;
     let replacing = terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &["a2", "b1", "c1"])?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &["a2", "b1", "c1"])?;
     for host in ["a2", "b1", "c1"] {
         let rules = lab.read_file(host, "/etc/etcd-k3s/main/rules.nft")?;
         ensure!(
@@ -177,15 +177,15 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         );
     }
 
-    steps.done("the first one is replaced");
+    steps.log_step("the first one is replaced");
 
     // It comes back, and the command of the warning takes everything away but its data.
     lab.power_on("a1")?;
-    lab.exec("a1", &command(&replacing)?)?.ok()?;
+    lab.exec("a1", &advised_cleanup_command(&replacing)?)?.ok()?;
     lab.reboot("a1")?;
     let left = leftovers(&lab, "a1")?;
     ensure!(left.trim() == "/etc/etcd-k3s\n/etc/rancher\n/var/lib/rancher", "{left}");
-    steps.done("what is left of it is taken away");
+    steps.log_step("what is left of it is taken away");
 
     // One can't read its data any more. The plan says so, and what leads out.
     let spoil = "systemctl stop k3s; dd if=/dev/zero of=/var/lib/rancher/k3s/server/db/etcd/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
@@ -196,7 +196,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         Ok(times.trim().parse::<u32>()? >= 3)
     })?;
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
-    has(
+    assert_contains_all(
         &text,
         &[
             "Warning: k3s on server b1 is in a crash loop",
@@ -208,7 +208,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(
+    assert_contains_all(
         &text,
         &["-replace='etcd_k3s_server.<name>[\"b1\"]'", "That is safe now"],
     )?;
@@ -221,24 +221,24 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
             "-replace=etcd_k3s_server.this[\"b1\"]",
         ])?
         .ok()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &["a2", "b1", "c1"])?;
-    steps.done("one whose data was damaged joins again");
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &["a2", "b1", "c1"])?;
+    steps.log_step("one whose data was damaged joins again");
 
     // One leaves for good.
     let written = writer.stop()?;
     eprintln!("{written}");
-    written.nothing_lost()?;
-    leaves(&lab, &terraform, replaced.clone(), "c1", &["a2", "b1"])?;
+    written.assert_nothing_lost()?;
+    remove_k3s_from_host(&lab, &terraform, replaced.clone(), "c1", &["a2", "b1"])?;
     // With one of two stopped, the cluster has no quorum.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
-    steps.done("one left");
+    steps.log_step("one left");
     // Root runs nothing that others can change, at no start.
-    let folder = NEXT.trim_end_matches("/k3s");
+    let folder = NEXT_K3S_BINARY.trim_end_matches("/k3s");
     lab.exec("b1", &format!("chmod o+w {folder}; systemctl start k3s || true"))?
         .ok()?;
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
-    has(
+    assert_contains_all(
         &text,
         &[
             "Warning: The k3s cluster main has no quorum",
@@ -247,7 +247,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         ],
     )?;
     lab.exec("b1", &format!("chmod o-w {folder}"))?.ok()?;
-    terraform.write("main.tf", &replaced.running(&["b1"]).render())?;
+    terraform.write_file("main.tf", &replaced.running_on(&["b1"]).render())?;
     let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(
         !said.success() && said.stderr.contains("This step changed nothing"),
@@ -256,23 +256,29 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     );
     ensure!(lab.exec("a2", "systemctl is-active k3s")?.success());
     lab.exec("b1", "systemctl start k3s")?.ok()?;
-    becomes_one_cluster(&lab, &["a2", "b1"])?;
-    steps.done("no more can leave");
+    wait_for_one_cluster(&lab, &["a2", "b1"])?;
+    steps.log_step("no more can leave");
 
-    destroys(&lab, &terraform, &["a2", "b1", "c1"])
+    destroy_and_assert_clean(&lab, &terraform, &["a2", "b1", "c1"])
 }
 
 /// The host stays a server of the cluster, and runs k3s no more.
-fn leaves(lab: &Lab, terraform: &Terraform<'_>, k3s: K3s, host: &str, others: &[&str]) -> Result<()> {
-    terraform.write("main.tf", &k3s.running(others).render())?;
+fn remove_k3s_from_host(
+    lab: &Lab,
+    terraform: &Terraform<'_>,
+    k3s: K3sConfiguration,
+    host: &str,
+    others: &[&str],
+) -> Result<()> {
+    terraform.write_file("main.tf", &k3s.running_on(others).render())?;
     terraform.apply()?;
-    one_cluster(lab, others)?;
+    assert_one_cluster(lab, others)?;
     let unit = lab.exec(host, "test -e /etc/systemd/system/k3s.service")?;
     ensure!(!unit.success(), "k3s is on {host} still");
     Ok(())
 }
 
-fn destroys(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
+fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
     terraform.destroy()?;
     for host in hosts {
         let left = leftovers(lab, host)?;
@@ -286,15 +292,15 @@ fn destroys(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> 
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn two_servers_restart_for_the_options_that_a_third_one_needs() -> Result<()> {
     let all = ["a1", "a2", "b1"];
-    let lab = lab("k3s-two-three", &all)?;
+    let lab = k3s_lab("k3s-two-three", &all)?;
     // The kernel under the lab need not have WireGuard.
     for host in all {
-        pods::wireguard_fails_for(&lab, host, "nothing")?;
+        pods::fake_wireguard_failure(&lab, host, "nothing")?;
     }
     let terraform = Terraform::new(&lab, "1.15")?;
     for hosts in [&all[..2], &all] {
-        terraform.converge(&K3s::new(&lab, hosts)?.with_pods().render())?;
-        one_cluster(&lab, hosts)?;
+        terraform.converge(&K3sConfiguration::new(&lab, hosts)?.with_pods().render())?;
+        assert_one_cluster(&lab, hosts)?;
     }
     Ok(())
 }

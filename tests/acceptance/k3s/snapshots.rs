@@ -1,23 +1,23 @@
 //! The guide on k3s' snapshots, word by word.
 
 use super::*;
-use crate::harness::outside::on;
-use crate::harness::page::Section;
+use crate::harness::doc_page::PageSection;
+use crate::harness::observe::run_on;
 use crate::harness::reinstall::{HostKey, reinstall};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const PAGE: &str = "docs/guides/k3s-operations.md";
+const GUIDE_PATH: &str = "docs/guides/k3s-operations.md";
 
-fn run(lab: &Lab, hosts: &[&str], block: &str) -> Result<()> {
+fn run_block_on_hosts(lab: &Lab, hosts: &[&str], block: &str) -> Result<()> {
     let mut hosts = hosts.iter();
-    hosts.try_for_each(|host| on(lab, host, &format!("set -e\n{block}")).map(drop))
+    hosts.try_for_each(|host| run_on(lab, host, &format!("set -e\n{block}")).map(drop))
 }
 
-fn holds_the_snapshot(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
-    terraform.nothing_to_do()?;
-    one_cluster(lab, &HOSTS)?;
+fn assert_snapshot_was_restored(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(lab, &HOSTS)?;
     for host in HOSTS {
-        assert_eq!(ctl(lab, host, "get state --print-value-only")?.trim(), "wanted");
+        assert_eq!(k3s_etcdctl(lab, host, "get state --print-value-only")?.trim(), "wanted");
     }
     Ok(())
 }
@@ -25,52 +25,52 @@ fn holds_the_snapshot(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
-    let lab = lab("k3s-snapshots", &HOSTS)?;
+    let lab = k3s_lab("k3s-snapshots", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let mut schedule = Section::of_page(PAGE, "Send snapshots to a bucket")?;
-    let options = schedule.next("terraform")?;
+    let mut schedule = PageSection::of_page(GUIDE_PATH, "Send snapshots to a bucket")?;
+    let options = schedule.next_block("terraform")?;
     let options: Vec<&str> = options.lines().filter(|line| line.contains("\"etcd-s")).collect();
     let config = format!("{{\n\"flannel-backend\" = \"none\"\n{}\n}}", options.join("\n"));
-    let three = K3s::new(&lab, &HOSTS)?.server("config", config);
+    let three = K3sConfiguration::new(&lab, &HOSTS)?.with_server("config", config);
     terraform.converge(&three.render())?;
-    let token = Section::of_page(PAGE, "Keep the token")?.next("shell")?;
-    let token = terraform.shell(&token)?.ok()?;
-    ctl(&lab, "a1", "put state wanted")?;
+    let token = PageSection::of_page(GUIDE_PATH, "Keep the token")?.next_block("shell")?;
+    let token = terraform.run_shell(&token)?.ok()?;
+    k3s_etcdctl(&lab, "a1", "put state wanted")?;
     let save = format!(
-        "{PROGRAM} etcd-snapshot save >/dev/null; cp /var/lib/rancher/k3s/server/db/snapshots/* /root/snapshot"
+        "{K3S_BINARY} etcd-snapshot save >/dev/null; cp /var/lib/rancher/k3s/server/db/snapshots/* /root/snapshot"
     );
-    let snapshot = on(&lab, "a2", &format!("{save}; base64 /root/snapshot"))?;
-    ctl(&lab, "a1", "put state unwanted")?;
+    let snapshot = run_on(&lab, "a2", &format!("{save}; base64 /root/snapshot"))?;
+    k3s_etcdctl(&lab, "a1", "put state unwanted")?;
 
-    let mut back = Section::of_page(PAGE, "Go back to a snapshot")?;
-    run(&lab, &HOSTS, &back.next("shell")?)?;
-    run(&lab, &["a2"], &back.next("shell")?)?;
-    back.ends()?;
-    terraform.judge.forget_the_past();
+    let mut back = PageSection::of_page(GUIDE_PATH, "Go back to a snapshot")?;
+    run_block_on_hosts(&lab, &HOSTS, &back.next_block("shell")?)?;
+    run_block_on_hosts(&lab, &["a2"], &back.next_block("shell")?)?;
+    back.assert_all_blocks_used()?;
+    terraform.checker.forget_history();
     terraform.apply()?;
-    holds_the_snapshot(&lab, &terraform)?;
+    assert_snapshot_was_restored(&lab, &terraform)?;
 
     for host in HOSTS {
         reinstall(&lab, host, HostKey::Kept)?;
-        give_program(&lab, host)?;
+        install_k3s_binary(&lab, host)?;
     }
-    let refused = terraform.coded("apply", &[])?;
-    refused.refused("k3s-no-permit", &["terraform state pull", "Restore on new machines"])?;
-    let mut anew = Section::of_page(PAGE, "Restore on new machines")?;
-    ensure!(anew.next("terraform")?.contains("token = var.k3s_token"));
+    let refused = terraform.run_with_codes("apply", &[])?;
+    refused.expect_refusal("k3s-no-permit", &["terraform state pull", "Restore on new machines"])?;
+    let mut anew = PageSection::of_page(GUIDE_PATH, "Restore on new machines")?;
+    ensure!(anew.next_block("terraform")?.contains("token = var.k3s_token"));
     // With another pool, a1 and b1 get other addresses than their Nodes have.
-    let three = three.cluster("pool", quoted("198.18.77.0/24"));
-    terraform.write("main.tf", &three.cluster("token", token.trim()).render())?;
+    let three = three.with_cluster("pool", hcl_string("198.18.77.0/24"));
+    terraform.write_file("main.tf", &three.with_cluster("token", token.trim()).render())?;
     terraform
-        .shell(&anew.next("shell")?.replace("apply", "apply -auto-approve"))?
+        .run_shell(&anew.next_block("shell")?.replace("apply", "apply -auto-approve"))?
         .ok()?;
     // The last server by name: the others have the CAs of the empty cluster, and would be asked first.
     lab.write_file("b1", "/root/snapshot.base64", snapshot.as_bytes())?;
-    on(&lab, "b1", "base64 -d /root/snapshot.base64 >/root/snapshot")?;
-    run(&lab, &HOSTS, &anew.next("shell")?)?;
-    run(&lab, &["b1"], &anew.next("shell")?)?;
-    terraform.judge.forget_the_past();
+    run_on(&lab, "b1", "base64 -d /root/snapshot.base64 >/root/snapshot")?;
+    run_block_on_hosts(&lab, &HOSTS, &anew.next_block("shell")?)?;
+    run_block_on_hosts(&lab, &["b1"], &anew.next_block("shell")?)?;
+    terraform.checker.forget_history();
     terraform.apply()?;
-    anew.ends()?;
-    holds_the_snapshot(&lab, &terraform)
+    anew.assert_all_blocks_used()?;
+    assert_snapshot_was_restored(&lab, &terraform)
 }

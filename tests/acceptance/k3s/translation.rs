@@ -7,42 +7,42 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Result<()> {
-    let lab = lab("k3s", &HOSTS)?;
-    let before = Fingerprint::take(&lab)?;
+fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() -> Result<()> {
+    let lab = k3s_lab("k3s", &HOSTS)?;
+    let before = HostFingerprints::take(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let local = program()?;
-    let mut k3s = K3s::new(&lab, &HOSTS)?.server(
+    let local = k3s_binary()?;
+    let mut k3s = K3sConfiguration::new(&lab, &HOSTS)?.with_server(
         "install",
-        format!("{{ upload = {} }}", quoted(&local.display().to_string())),
+        format!("{{ upload = {} }}", hcl_string(&local.display().to_string())),
     );
-    k3s.more = kubeconfig_for_a_run(&terraform);
-    let mut steps = Steps::start();
+    k3s.extra_hcl = ephemeral_kubeconfig_hcl(&terraform);
+    let mut steps = StepTimer::start();
 
     // The error names a server that can't translate, before anything is changed.
-    terraform.configure(&k3s.render())?;
+    terraform.write_config_and_init(&k3s.render())?;
     lab.exec("c1", "mv /usr/sbin/nft /usr/sbin/nft.away")?.ok()?;
     let complaints = terraform.apply_errors()?;
     let words = [
         "Server c1 lacks the command nft",
         "This step changed nothing on any server",
     ];
-    ErrorDiagnostic::expect(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
+    ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
     ensure!(!lab.exec("a1", "test -e /etc/etcd-k3s")?.success(), "a1 was changed");
     lab.exec("c1", "mv /usr/sbin/nft.away /usr/sbin/nft")?.ok()?;
-    steps.done("one without nft is refused");
+    steps.log_step("one without nft is refused");
 
     terraform.apply()?;
-    steps.done("three servers");
-    terraform.nothing_to_do()?;
-    let leads = std::fs::read_to_string(terraform.work().join("kubeconfig"))?;
+    steps.log_step("three servers");
+    terraform.assert_empty_plan()?;
+    let leads = std::fs::read_to_string(terraform.work_dir().join("kubeconfig"))?;
     ensure!(
         leads.contains("https://203.0.113.30:6443"),
         "the kubeconfig of the run leads elsewhere"
     );
 
     // A server without a unique address gets a virtual one. Connections to other members are translated.
-    let all = one_cluster(&lab, &HOSTS)?;
+    let all = assert_one_cluster(&lab, &HOSTS)?;
     ensure!(
         all == BTreeMap::from([
             ("a1".to_owned(), "100.64.77.1".to_owned()),
@@ -58,26 +58,26 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
             .map(|(_, address)| address.clone())
             .collect();
         eventually("everybody dials everybody", || {
-            Ok(reached(&lab, host)?.is_superset(&others))
+            Ok(connected_peer_addresses(&lab, host)?.is_superset(&others))
         })?;
     }
-    secrets_stay_where_they_are(&lab, &terraform)?;
+    assert_token_is_not_exposed(&lab, &terraform)?;
 
     // A reboot: address and rules are there before k3s is.
     if let Err(slow) = lab.reboot("b1") {
         // A boot ends when k3s is ready, which takes the real one longer than the lab waits.
-        ensure!(real().is_some(), "{slow:#}");
+        ensure!(real_k3s_binary().is_some(), "{slow:#}");
     }
-    becomes_one_cluster(&lab, &HOSTS)?;
-    terraform.nothing_to_do().context("after a reboot")?;
-    steps.done("one rebooted");
+    wait_for_one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan().context("after a reboot")?;
+    steps.log_step("one rebooted");
 
     // After a flush, the rules come back without Terraform.
     lab.exec("a1", "nft flush ruleset")?.ok()?;
     eventually("the rules are back", || {
         Ok(lab.exec("a1", "nft list table ip etcd_k3s_main")?.success())
     })?;
-    becomes_one_cluster(&lab, &HOSTS)?;
+    wait_for_one_cluster(&lab, &HOSTS)?;
     // Other programs' rules are left alone.
     lab.exec("a1", "nft add table ip theirs && nft delete table ip etcd_k3s_main && systemctl reload etcd-k3s-main && nft list table ip theirs")?
         .ok()?;
@@ -89,51 +89,53 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     )?
     .ok()?;
     ensure!(
-        terraform.nothing_to_do().is_err(),
+        terraform.assert_empty_plan().is_err(),
         "rules that are gone make no difference"
     );
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    becomes_one_cluster(&lab, &HOSTS)?;
-    steps.done("rules flushed, and taken away");
+    terraform.assert_empty_plan()?;
+    wait_for_one_cluster(&lab, &HOSTS)?;
+    steps.log_step("rules flushed, and taken away");
 
     // Another public address: the others dial it, no member becomes another one, and what is connected elsewhere stays so.
     let watch = Watch::start(&lab, "a1", "c1", &all["c1"])?;
     let new = std::net::Ipv4Addr::new(203, 0, 113, 77);
     let mut changed = Lab::attach(lab.prefix())?;
-    changed.set_public("b1", new)?;
-    changed.trust("b1")?;
+    changed.set_public_address("b1", new)?;
+    changed.trust_host_key("b1")?;
     let mut moved = k3s.clone();
-    moved.base = moved.base.server("b1", "public_address", quoted(&new.to_string()));
-    terraform.write("main.tf", &moved.render())?;
+    moved.base = moved
+        .base
+        .with_server("b1", "public_address", hcl_string(&new.to_string()));
+    terraform.write_file("main.tf", &moved.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    becomes_one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan()?;
+    wait_for_one_cluster(&lab, &HOSTS)?;
     ensure!(
-        voters(&lab, "a1")? == all,
+        voter_addresses(&lab, "a1")? == all,
         "somebody is another member: {:?}",
-        voters(&lab, "a1")?
+        voter_addresses(&lab, "a1")?
     );
     ensure!(
         lab.read_file("a1", "/etc/etcd-k3s/main/rules.nft")?
             .contains("dnat to 203.0.113.77")
     );
-    watch.goes_on()?;
+    watch.assert_connection_survived()?;
     watch.stop()?;
-    steps.done("another public address");
+    steps.log_step("another public address");
 
     terraform.destroy()?;
-    steps.done("destroyed");
+    steps.log_step("destroyed");
     lab.exec("a1", "nft delete table ip theirs")?.ok()?;
     for host in HOSTS {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "{host} has {left}");
     }
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }
 
 /// The kubeconfig as an ephemeral resource, which a provisioner puts into a file.
-fn kubeconfig_for_a_run(terraform: &Terraform) -> String {
+fn ephemeral_kubeconfig_hcl(terraform: &Terraform) -> String {
     format!(
         r#"
 ephemeral "etcd_k3s_kubeconfig" "main" {{
@@ -147,7 +149,7 @@ resource "terraform_data" "kubectl" {{
   }}
 }}
 "#,
-        terraform.work().join("kubeconfig").display()
+        terraform.work_dir().join("kubeconfig").display()
     )
 }
 
@@ -155,49 +157,49 @@ resource "terraform_data" "kubectl" {{
 /// it ends and opens them as it likes.)
 struct Watch<'a> {
     lab: &'a Lab,
-    from: &'a str,
-    to: &'a str,
+    client_host: &'a str,
+    member_host: &'a str,
     address: &'a str,
-    ends: BTreeSet<String>,
+    local_endpoints: BTreeSet<String>,
 }
 
 impl<'a> Watch<'a> {
     const UNIT: &'static str = "watching";
 
-    fn start(lab: &'a Lab, from: &'a str, to: &'a str, address: &'a str) -> Result<Self> {
-        let etcdctl = etcdctl(address);
+    fn start(lab: &'a Lab, client_host: &'a str, member_host: &'a str, address: &'a str) -> Result<Self> {
+        let etcdctl = etcdctl_command(address);
         let command = format!("{etcdctl} --keepalive-timeout=1m watch watched");
         let output = format!("-p StandardOutput=file:/run/{}", Self::UNIT);
         lab.exec(
-            from,
+            client_host,
             &format!("systemd-run -q --unit={} {output} {command}", Self::UNIT),
         )?
         .ok()?;
         let mut watch = Self {
             lab,
-            from,
-            to,
+            client_host,
+            member_host,
             address,
-            ends: BTreeSet::new(),
+            local_endpoints: BTreeSet::new(),
         };
         // Write repeatedly, since the watch does not report when it begins.
-        eventually("the watch sees a key change", || watch.sees("begins"))?;
-        watch.ends = watch.ends()?;
-        ensure!(watch.ends.len() == 1, "{:?}", watch.ends);
+        eventually("the watch sees a key change", || watch.receives_write("begins"))?;
+        watch.local_endpoints = watch.current_local_endpoints()?;
+        ensure!(watch.local_endpoints.len() == 1, "{:?}", watch.local_endpoints);
         Ok(watch)
     }
 
     /// Whether it sees what is written at the other end.
-    fn sees(&self, value: &str) -> Result<bool> {
-        ctl(self.lab, self.to, &format!("put watched {value}"))?;
-        let seen = self.lab.read_file(self.from, &format!("/run/{}", Self::UNIT))?;
+    fn receives_write(&self, value: &str) -> Result<bool> {
+        k3s_etcdctl(self.lab, self.member_host, &format!("put watched {value}"))?;
+        let seen = self.lab.read_file(self.client_host, &format!("/run/{}", Self::UNIT))?;
         Ok(seen.lines().any(|line| line == value))
     }
 
     /// Its own ends of its connections.
-    fn ends(&self) -> Result<BTreeSet<String>> {
+    fn current_local_endpoints(&self) -> Result<BTreeSet<String>> {
         let command = format!("ss -Htnp state established dst {} dport = :2379", self.address);
-        let text = self.lab.exec(self.from, &command)?.ok()?;
+        let text = self.lab.exec(self.client_host, &command)?.ok()?;
         let own = text.lines().filter(|line| line.contains("\"etcdctl\""));
         Ok(own
             .filter_map(|line| line.split_whitespace().nth(2))
@@ -205,25 +207,25 @@ impl<'a> Watch<'a> {
             .collect())
     }
 
-    fn goes_on(&self) -> Result<()> {
-        eventually("the watch sees it still", || self.sees("goes-on"))?;
-        let now = self.ends()?;
+    fn assert_connection_survived(&self) -> Result<()> {
+        eventually("the watch sees it still", || self.receives_write("goes-on"))?;
+        let now = self.current_local_endpoints()?;
         ensure!(
-            now == self.ends,
+            now == self.local_endpoints,
             "new rules cut what was connected: {:?} and {now:?}",
-            self.ends
+            self.local_endpoints
         );
         Ok(())
     }
 
     fn stop(self) -> Result<()> {
         let script = format!("systemctl stop {0}; rm -f /run/{0}", Self::UNIT);
-        self.lab.exec(self.from, &script)?.ok().map(drop)
+        self.lab.exec(self.client_host, &script)?.ok().map(drop)
     }
 }
 
 /// The token is in one place of the state, which is marked, and in no argument list.
-fn secrets_stay_where_they_are(lab: &Lab, terraform: &Terraform) -> Result<()> {
+fn assert_token_is_not_exposed(lab: &Lab, terraform: &Terraform) -> Result<()> {
     let token = terraform.attributes("etcd_k3s_cluster.main")?["token"]
         .as_str()
         .unwrap_or_default()
@@ -266,25 +268,25 @@ fn secrets_stay_where_they_are(lab: &Lab, terraform: &Terraform) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn only_rules_for_other_networks_need_fib() -> Result<()> {
-    const WITHOUT_FIB: &str = r#"#!/bin/sh
+    const WITHOUT_FIB_SCRIPT: &str = r#"#!/bin/sh
 [ "$1" = -c ] || exec /usr/sbin/nft.whole "$@"
 rules=$(cat)
 case $rules in *fib*) echo 'Error: Could not process rule' >&2; exit 1 ;; esac
 echo "$rules" | /usr/sbin/nft.whole "$@"
 "#;
-    let lab = lab("k3s-fib", &HOSTS[..2])?;
+    let lab = k3s_lab("k3s-fib", &HOSTS[..2])?;
     lab.exec("a1", "mv /usr/sbin/nft /usr/sbin/nft.whole")?.ok()?;
-    lab.write_file("a1", "/usr/sbin/nft", WITHOUT_FIB.as_bytes())?;
+    lab.write_file("a1", "/usr/sbin/nft", WITHOUT_FIB_SCRIPT.as_bytes())?;
     lab.exec("a1", "chmod 755 /usr/sbin/nft")?.ok()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&K3s::new(&lab, &HOSTS[..1])?.render())?;
+    terraform.write_config_and_init(&K3sConfiguration::new(&lab, &HOSTS[..1])?.render())?;
     terraform.apply()?;
 
-    terraform.write("main.tf", &K3s::new(&lab, &HOSTS[..2])?.render())?;
+    terraform.write_file("main.tf", &K3sConfiguration::new(&lab, &HOSTS[..2])?.render())?;
     terraform
-        .coded("apply", &[])?
-        .refused("k3s-no-address-translation", &["nft_fib_ipv4"])?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-no-address-translation", &["nft_fib_ipv4"])?;
     lab.exec("a1", "mv /usr/sbin/nft.whole /usr/sbin/nft")?.ok()?;
     terraform.apply()?;
-    one_cluster(&lab, &HOSTS[..2]).map(drop)
+    assert_one_cluster(&lab, &HOSTS[..2]).map(drop)
 }

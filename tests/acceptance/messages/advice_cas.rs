@@ -6,20 +6,20 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, within};
-use crate::harness::printed::has;
+use crate::harness::observe::{run_etcdctl, wait_until};
+use crate::harness::printed_output::assert_contains_all;
 use crate::harness::terraform::Terraform;
-use crate::messages::advice::{ETCD, Night};
-use crate::prefix;
+use crate::lab_prefix;
+use crate::messages::advice::{AdviceFollower, ETCD_VERSION};
 use crate::security::user_cas::make_user_cas;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// Makes an authority that ends at a certain time. Given: name, end.
-const ENDING: &str = r#"
+const EXPIRING_CA_SCRIPT: &str = r#"
 printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\ndefault_md=sha256\nrand_serial=yes\npolicy=any\nx509_extensions=ours\n[any]\ncommonName=supplied\n[ours]\nbasicConstraints=critical,CA:TRUE\nkeyUsage=critical,keyCertSign,cRLSign\nsubjectKeyIdentifier=hash\n' >ending.conf
 : >index
 openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$name authority" -keyout "$name.key" -out "$name.csr"
@@ -28,9 +28,12 @@ openssl ca -batch -notext -selfsign -config ending.conf -keyfile "$name.key" -in
 "#;
 
 /// `end`: as `date` takes it.
-fn ending(folder: &Path, name: &str, end: &str) -> Result<()> {
+fn make_expiring_ca(folder: &Path, name: &str, end: &str) -> Result<()> {
     let mut shell = Command::new("sh");
-    let shell = shell.args(["-euc", ENDING]).env("name", name).env("end", end);
+    let shell = shell
+        .args(["-euc", EXPIRING_CA_SCRIPT])
+        .env("name", name)
+        .env("end", end);
     let made = shell.current_dir(folder).output()?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     Ok(())
@@ -39,9 +42,9 @@ fn ending(folder: &Path, name: &str, end: &str) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_cas_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-ca")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("advice-ca")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = terraform.work();
+    let folder = terraform.work_dir();
     make_user_cas(&folder)?;
     let with = |peers: &str, clients: &str, peer_key: &str| -> Result<Configuration> {
         let certificates = format!(
@@ -50,57 +53,57 @@ fn advice_about_cas_works() -> Result<()> {
         let keys = format!(
             "{{ main = {{ peer_private_key = file(\"{peer_key}.key\"), client_private_key = file(\"client.key\") }} }}"
         );
-        Ok(Configuration::new(&lab, &HOSTS, ETCD)?
-            .cluster("tls", certificates)
-            .provider("certificate_authorities", keys))
+        Ok(Configuration::new(&lab, &HOSTS, ETCD_VERSION)?
+            .with_cluster("tls", certificates)
+            .with_provider("certificate_authorities", keys))
     };
     let good = with("peer", "client", "peer")?;
-    terraform.configure(&good.render())?;
-    let night = Night { lab: &lab, terraform };
+    terraform.write_config_and_init(&good.render())?;
+    let night = AdviceFollower { lab: &lab, terraform };
 
     // Before there is a cluster.
-    night.refused(
+    night.assert_refused(
         &with("client", "client", "client")?,
         &["have a CA in common", "Use two unrelated CAs"],
     )?;
-    night.refused(
+    night.assert_refused(
         &with("peer", "client", "client")?,
         &[
             "does not match the peer CA",
             "Set it to the private key of that CA, and apply again",
         ],
     )?;
-    ending(&folder, "ended", "-1 minute")?;
-    night.refused(
+    make_expiring_ca(&folder, "ended", "-1 minute")?;
+    night.assert_refused(
         &with("ended", "client", "ended")?,
         &[
             "expired at",
             "Put the certificate of a new CA into tls.peer_ca_certificate, provide its private key",
         ],
     )?;
-    night.terraform.write("main.tf", &good.render())?;
+    night.terraform.write_file("main.tf", &good.render())?;
     night.terraform.apply()?;
-    ctl(&lab, "a1", "put kept yes")?;
-    night.is_whole(&HOSTS)?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    night.assert_cluster_intact(&HOSTS)?;
 
     // It is replaced: both keys are needed as long as that takes.
     let next = folder.join("next");
     fs::create_dir(&next)?;
     make_user_cas(&next)?;
-    night.refused(
+    night.assert_refused(
         &with("next/peer", "client", "next/peer")?,
         &["both the old and the new CA, one PEM block after the other"],
     )?;
     let both = "{ main = { peer_private_key = join(\"\\n\", [file(\"peer.key\"), file(\"next/peer.key\")]), client_private_key = file(\"client.key\") } }";
     let replaced = with("next/peer", "client", "next/peer")?;
-    night.terraform.write(
+    night.terraform.write_file(
         "main.tf",
-        &replaced.clone().provider("certificate_authorities", both).render(),
+        &replaced.clone().with_provider("certificate_authorities", both).render(),
     )?;
     for time in 1..=3 {
         let said = night.terraform.apply().with_context(|| format!("apply {time}"))?;
         let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-        has(
+        assert_contains_all(
             &said,
             &[
                 "Append its private key to the key of the old CA",
@@ -108,75 +111,83 @@ fn advice_about_cas_works() -> Result<()> {
             ],
         )?;
     }
-    night.is_whole(&HOSTS).context("another authority")?;
-    night.leads_out(&replaced, &HOSTS).context("without the old key")
+    night.assert_cluster_intact(&HOSTS).context("another authority")?;
+    night
+        .assert_apply_recovers(&replaced, &HOSTS)
+        .context("without the old key")
 }
 
-/// How long the authorities of `Ending` are good: enough to form a cluster.
-const GOOD_FOR: Duration = Duration::from_secs(75);
+/// How long the authorities of `ExpiringCaCluster` are good: enough to form a cluster.
+const CA_LIFETIME: Duration = Duration::from_secs(75);
 
 /// A cluster whose authorities for some kinds end soon.
-struct Ending<'a> {
+struct ExpiringCaCluster<'a> {
     lab: &'a Lab,
-    kinds: &'a [&'a str],
-    end: SystemTime,
+    expiring_ca_kinds: &'a [&'a str],
+    expires_at: SystemTime,
 }
 
-impl<'a> Ending<'a> {
-    fn form(lab: &'a Lab, terraform: &Terraform<'_>, kinds: &'a [&'a str]) -> Result<Self> {
-        let folder = terraform.work();
+impl<'a> ExpiringCaCluster<'a> {
+    fn bootstrap(lab: &'a Lab, terraform: &Terraform<'_>, expiring_ca_kinds: &'a [&'a str]) -> Result<Self> {
+        let folder = terraform.work_dir();
         let next = folder.join("next");
         fs::create_dir(&next)?;
         make_user_cas(&folder)?;
         make_user_cas(&next)?;
-        for kind in kinds {
-            ending(&folder, kind, &format!("+{} seconds", GOOD_FOR.as_secs()))?;
+        for kind in expiring_ca_kinds {
+            make_expiring_ca(&folder, kind, &format!("+{} seconds", CA_LIFETIME.as_secs()))?;
         }
-        let end = SystemTime::now() + GOOD_FOR + Duration::from_secs(1);
-        let ending = Self { lab, kinds, end };
-        terraform.configure(&ending.before()?.render())?;
+        let expires_at = SystemTime::now() + CA_LIFETIME + Duration::from_secs(1);
+        let ending = Self {
+            lab,
+            expiring_ca_kinds,
+            expires_at,
+        };
+        terraform.write_config_and_init(&ending.config_with_old_cas()?.render())?;
         terraform.apply()?;
-        ctl(lab, "a1", "put kept yes")?;
+        run_etcdctl(lab, "a1", "put kept yes")?;
         Ok(ending)
     }
 
-    fn before(&self) -> Result<Configuration> {
-        self.with(str::to_owned)
+    fn config_with_old_cas(&self) -> Result<Configuration> {
+        self.config_with_ca_files(str::to_owned)
     }
 
-    fn after(&self) -> Result<Configuration> {
-        self.with(|kind| match self.kinds.contains(&kind) {
+    fn config_with_new_cas(&self) -> Result<Configuration> {
+        self.config_with_ca_files(|kind| match self.expiring_ca_kinds.contains(&kind) {
             true => format!("next/{kind}"),
             false => kind.to_owned(),
         })
     }
 
-    fn with(&self, file: impl Fn(&str) -> String) -> Result<Configuration> {
+    fn config_with_ca_files(&self, file: impl Fn(&str) -> String) -> Result<Configuration> {
         let [peer, client] = ["peer", "client"].map(file);
         let certificates =
             format!("{{ peer_ca_certificate = file(\"{peer}.crt\"), client_ca_certificate = file(\"{client}.crt\") }}");
         let keys = format!(
             "{{ main = {{ peer_private_key = file(\"{peer}.key\"), client_private_key = file(\"{client}.key\") }} }}"
         );
-        let configuration = Configuration::new(self.lab, &HOSTS, ETCD)?.cluster("tls", certificates);
-        Ok(configuration.provider("certificate_authorities", keys))
+        let configuration = Configuration::new(self.lab, &HOSTS, ETCD_VERSION)?.with_cluster("tls", certificates);
+        Ok(configuration.with_provider("certificate_authorities", keys))
     }
 
-    fn wait(&self) -> Result<()> {
-        within("the authorities end", GOOD_FOR * 2, || Ok(SystemTime::now() > self.end))
+    fn wait_for_expiry(&self) -> Result<()> {
+        wait_until("the authorities end", CA_LIFETIME * 2, || {
+            Ok(SystemTime::now() > self.expires_at)
+        })
     }
 }
 
 /// `target`: what is applied alone first.
 fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let ending = Ending::form(&lab, &terraform, kinds)?;
-    ending.wait()?;
-    let night = Night { lab: &lab, terraform };
+    let ending = ExpiringCaCluster::bootstrap(&lab, &terraform, kinds)?;
+    ending.wait_for_expiry()?;
+    let night = AdviceFollower { lab: &lab, terraform };
     let advice = "Put the certificate of a new CA into";
-    night.refused(
-        &ending.before()?,
+    night.assert_refused(
+        &ending.config_with_old_cas()?,
         &[
             "expired at",
             advice,
@@ -185,10 +196,15 @@ fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> R
         ],
     )?;
     if let Some(target) = target {
-        night.terraform.write("main.tf", &ending.after()?.render())?;
-        night.terraform.coded("apply", &[&format!("-target={target}")])?.ok()?;
+        night
+            .terraform
+            .write_file("main.tf", &ending.config_with_new_cas()?.render())?;
+        night
+            .terraform
+            .run_with_codes("apply", &[&format!("-target={target}")])?
+            .expect_success()?;
     }
-    night.leads_out(&ending.after()?, &HOSTS)
+    night.assert_apply_recovers(&ending.config_with_new_cas()?, &HOSTS)
 }
 
 #[test]
@@ -207,33 +223,35 @@ fn advice_for_two_expired_cas_works_if_the_cluster_is_applied_first() -> Result<
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_expired_generated_cas_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("ended-made")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("ended-made"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let ending = Ending::form(&lab, &terraform, &["peer", "client"])?;
+    let ending = ExpiringCaCluster::bootstrap(&lab, &terraform, &["peer", "client"])?;
     // As if it had made them: their keys are in the state.
-    let path = terraform.work().join("terraform.tfstate");
+    let path = terraform.work_dir().join("terraform.tfstate");
     let mut state: Value = serde_json::from_slice(&fs::read(&path)?)?;
     let resources = state["resources"].as_array_mut().context("no resources")?;
     let cluster = resources.iter_mut().find(|one| one["type"] == "etcd_cluster");
     let attributes = &mut cluster.context("no cluster")?["instances"][0]["attributes"];
     attributes["tls"] = Value::Null;
-    for kind in ending.kinds {
-        let key = fs::read_to_string(terraform.work().join(format!("{kind}.key")))?;
+    for kind in ending.expiring_ca_kinds {
+        let key = fs::read_to_string(terraform.work_dir().join(format!("{kind}.key")))?;
         attributes["certificate_authorities"][kind]["private_key"] = key.into();
     }
     fs::write(&path, serde_json::to_vec(&state)?)?;
-    let usual = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.write("main.tf", &usual.render())?;
-    ending.wait()?;
+    let usual = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_file("main.tf", &usual.render())?;
+    ending.wait_for_expiry()?;
 
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?;
     eprintln!("{}{}", planned.stdout, planned.stderr);
     let said = planned.stdout + &planned.stderr;
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    has(
+    assert_contains_all(
         &said,
         &["expired at", "Set `tls.ca_rotation` to a new value, and apply"],
     )?;
-    let night = Night { lab: &lab, terraform };
-    night.leads_out(&usual.cluster("tls", "{ ca_rotation = \"2036\" }"), &HOSTS)
+    let night = AdviceFollower { lab: &lab, terraform };
+    night.assert_apply_recovers(&usual.with_cluster("tls", "{ ca_rotation = \"2036\" }"), &HOSTS)
 }

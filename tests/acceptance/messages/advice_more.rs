@@ -3,21 +3,23 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use crate::disasters::restore::restore;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
-use crate::harness::printed::has;
+use crate::disasters::restore::restore_hcl;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
+use crate::harness::printed_output::assert_contains_all;
 use crate::harness::terraform::Terraform;
-use crate::messages::advice::{ETCD, Night, THREE, between, command, usual};
-use crate::prefix;
+use crate::lab_prefix;
+use crate::messages::advice::{
+    AdviceFollower, ETCD_VERSION, THREE_HOSTS, advised_command, config_with_short_timeouts, text_between,
+};
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{PlainSetup, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 use crate::takeover::plain_faults::import_ids;
 
 /// The same with `recovery`, in the words that it takes.
-fn recovering(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
+fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
     let whose = if lost.is_empty() {
         "others".to_owned()
     } else {
@@ -26,15 +28,15 @@ fn recovering(configuration: &Configuration, survivor: &str, lost: &[&str]) -> C
     let words = format!("main goes on from {survivor}, and what only {whose} had is lost");
     let recovery = format!(
         "{{ survivor = {survivor:?}, lost = {lost:?}, accept_data_loss = {} }}",
-        quoted(&words)
+        hcl_string(&words)
     );
-    configuration.clone().cluster("recovery", recovery)
+    configuration.clone().with_cluster("recovery", recovery)
 }
 
 /// Takes the data away from these members for good.
-fn lose(lab: &Lab, hosts: &[&str]) -> Result<()> {
+fn wipe_member_data(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
-        on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+        run_on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     }
     Ok(())
 }
@@ -42,24 +44,30 @@ fn lose(lab: &Lab, hosts: &[&str]) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_recovery_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-recovery")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("advice-recovery"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let out = "Remove `recovery` from the configuration, and apply";
 
     // There is nothing to recover: the members run, or they are only stopped.
-    let from_a1 = recovering(&usual, "a1", &[]);
-    night.refused(&from_a1, &["there is nothing to recover", out])?;
-    night.leads_out(&usual, &THREE).context("it has a quorum")?;
-    for host in THREE {
-        on(&lab, host, "systemctl stop etcd-main")?;
+    let from_a1 = with_recovery(&usual, "a1", &[]);
+    night.assert_refused(&from_a1, &["there is nothing to recover", out])?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("it has a quorum")?;
+    for host in THREE_HOSTS {
+        run_on(&lab, host, "systemctl stop etcd-main")?;
     }
-    night.refused(&from_a1, &["Nothing is lost", out, "the apply starts the members"])?;
-    night.leads_out(&usual, &THREE).context("all were stopped")?;
+    night.assert_refused(&from_a1, &["Nothing is lost", out, "the apply starts the members"])?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("all were stopped")?;
 
     // The survivor has no data.
-    lose(&lab, &["a1", "b1"])?;
-    night.refused(
+    wipe_member_data(&lab, &["a1", "b1"])?;
+    night.assert_refused(
         &from_a1,
         &[
             "Code: recovery-no-data",
@@ -67,66 +75,72 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
             "as the survivor",
         ],
     )?;
-    let from_c1 = recovering(&usual, "c1", &[]);
-    night.leads_out(&from_c1, &THREE).context("another survivor")?;
+    let from_c1 = with_recovery(&usual, "c1", &[]);
+    night
+        .assert_apply_recovers(&from_c1, &THREE_HOSTS)
+        .context("another survivor")?;
 
     // The same once more, where `recovery` was left in the configuration; and b1 has what another cluster left there.
-    lose(&lab, &["a1", "b1"])?;
-    on(
+    wipe_member_data(&lab, &["a1", "b1"])?;
+    run_on(
         &lab,
         "b1",
         "mkdir -p /var/lib/etcd/main/member/wal; echo other >/etc/etcd/main/token",
     )?;
-    night.refused(
+    night.assert_refused(
         &from_c1,
         &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""],
     )?;
-    night.terraform.write("main.tf", &usual.render())?;
-    night.terraform.apply_fails()?;
-    let (said, _) = night.refused(
+    night.terraform.write_file("main.tf", &usual.render())?;
+    night.terraform.apply_expecting_failure()?;
+    let (said, _) = night.assert_refused(
         &from_c1,
         &[
             "Server b1 belongs to a different cluster of the same name",
             "If the data on b1 is not needed",
         ],
     )?;
-    on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
+    run_on(&lab, "b1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
 
     // It is cut off before the state is written, and then b1 is lost too.
-    let state = night.terraform.work().join("terraform.tfstate");
+    let state = night.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
-    night.terraform.write("main.tf", &from_c1.render())?;
+    night.terraform.write_file("main.tf", &from_c1.render())?;
     let cluster = ["apply", "-auto-approve", "-input=false", "-target=etcd_cluster.main"];
     night.terraform.run(&cluster)?.ok()?;
     fs::write(&state, before)?;
     lab.power_off("b1")?;
-    night.refused(&from_c1, &["Code: recovery-unreached", "name it in `lost`"])?;
-    let two = self::usual(&lab, &["a1", "c1"])?;
+    night.assert_refused(&from_c1, &["Code: recovery-unreached", "name it in `lost`"])?;
+    let two = self::config_with_short_timeouts(&lab, &["a1", "c1"])?;
     night
-        .leads_out(&recovering(&two, "c1", &["b1"]), &["a1", "c1"])
+        .assert_apply_recovers(&with_recovery(&two, "c1", &["b1"]), &["a1", "c1"])
         .context("one more is lost")?;
-    night.leads_out(&two, &["a1", "c1"]).context("without `recovery`")
+    night
+        .assert_apply_recovers(&two, &["a1", "c1"])
+        .context("without `recovery`")
 }
 
 /// Invokes an action that must fail with these words.
-fn invoked(night: &Night<'_>, action: &str, words: &[&str]) -> Result<()> {
+fn assert_action_fails_with(night: &AdviceFollower<'_>, action: &str, words: &[&str]) -> Result<()> {
     let invoked = format!("-invoke=action.{action}");
     let output = night
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", &invoked])?;
     ensure!(!output.success(), "{words:?} was to be refused: {}", output.stdout);
     eprintln!("{}", output.stderr);
-    has(&output.stderr.split_whitespace().collect::<Vec<_>>().join(" "), words)
+    assert_contains_all(&output.stderr.split_whitespace().collect::<Vec<_>>().join(" "), words)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_snapshots_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-snapshots")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &THREE)?;
-    let folder = night.terraform.work();
-    let file = |name: &str| quoted(&folder.join(name).display().to_string());
+    let lab = LabSpec::standard(&lab_prefix("advice-snapshots"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
+    let folder = night.terraform.work_dir();
+    let file = |name: &str| hcl_string(&folder.join(name).display().to_string());
     let action = |more: &str| {
         let path = file("action.db");
         format!(
@@ -142,7 +156,7 @@ fn advice_about_snapshots_works() -> Result<()> {
     let taken = |more: &str, arguments: &[&str]| -> Result<()> {
         night
             .terraform
-            .write("snapshot.tf", &(action(more) + &resource(more)))?;
+            .write_file("snapshot.tf", &(action(more) + &resource(more)))?;
         let mut all = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
         all.extend(arguments);
         let output = night.terraform.run(&all)?;
@@ -152,163 +166,179 @@ fn advice_about_snapshots_works() -> Result<()> {
 
     // The folder for a server's own snapshots is another user's.
     let own = "{ schedule = \"hourly\", directory = \"/srv/snapshots\" }";
-    let scheduled = usual.clone().member("snapshots", own);
-    on(&lab, "b1", "install -d -o admin /srv/snapshots")?;
-    night.refused(
+    let scheduled = usual.clone().with_member("snapshots", own);
+    run_on(&lab, "b1", "install -d -o admin /srv/snapshots")?;
+    night.assert_refused(
         &scheduled,
         &["server b1 can't take scheduled snapshots", "`chown root`, `chmod go-w`"],
     )?;
-    on(&lab, "b1", "chown root /srv/snapshots; chmod go-w /srv/snapshots")?;
-    night.leads_out(&scheduled, &THREE).context("the folder is root's")?;
-    night.leads_out(&usual, &THREE)?;
+    run_on(&lab, "b1", "chown root /srv/snapshots; chmod go-w /srv/snapshots")?;
+    night
+        .assert_apply_recovers(&scheduled, &THREE_HOSTS)
+        .context("the folder is root's")?;
+    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // No member answers, and then one that has lost the others.
-    for host in THREE {
-        on(&lab, host, "systemctl stop etcd-main")?;
+    for host in THREE_HOSTS {
+        run_on(&lab, host, "systemctl stop etcd-main")?;
     }
-    night.terraform.write("snapshot.tf", &action(""))?;
-    invoked(&night, "etcd_snapshot.now", &["Start them, and try again"])?;
-    for host in THREE {
-        on(&lab, host, "systemctl start --no-block etcd-main")?;
+    night.terraform.write_file("snapshot.tf", &action(""))?;
+    assert_action_fails_with(&night, "etcd_snapshot.now", &["Start them, and try again"])?;
+    for host in THREE_HOSTS {
+        run_on(&lab, host, "systemctl start --no-block etcd-main")?;
     }
-    eventually("a1 answers", || Ok(ctl(&lab, "a1", "endpoint health").is_ok()))?;
+    eventually("a1 answers", || Ok(run_etcdctl(&lab, "a1", "endpoint health").is_ok()))?;
     taken("", &["-invoke=action.etcd_snapshot.now"]).context("they are started")?;
     fs::remove_file(folder.join("action.db"))?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     let name_it = "name it in `member`";
-    invoked(&night, "etcd_snapshot.now", &["a1", "has a leader", name_it])?;
+    assert_action_fails_with(&night, "etcd_snapshot.now", &["a1", "has a leader", name_it])?;
     taken("member = \"a1\"", &["-invoke=action.etcd_snapshot.now"]).context("the action")?;
-    night.terraform.write("snapshot.tf", &resource(""))?;
+    night.terraform.write_file("snapshot.tf", &resource(""))?;
     let only = "-target=etcd_snapshot.main";
     let output = night
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", only])?;
     eprintln!("{}", output.stderr);
     ensure!(!output.success(), "a snapshot of a member without a leader");
-    has(
+    assert_contains_all(
         &output.stderr.split_whitespace().collect::<Vec<_>>().join(" "),
         &[name_it],
     )?;
     taken("member = \"a1\"", &[only]).context("the resource")?;
     lab.power_on("b1")?;
     lab.power_on("c1")?;
-    night.leads_out(&usual, &THREE).context("the others are back")?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("the others are back")?;
     fs::remove_file(folder.join("snapshot.tf"))?;
-    night.leads_out(&usual, &THREE)?;
+    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // All data is lost, and there is a snapshot.
-    lose(&lab, &THREE)?;
-    night.refused(
-        &recovering(&usual, "a1", &[]),
+    wipe_member_data(&lab, &THREE_HOSTS)?;
+    night.assert_refused(
+        &with_recovery(&usual, "a1", &[]),
         &[
             "Server a1 holds no member data",
             "see \"Restore from a snapshot\" in the guide",
         ],
     )?;
-    night.terraform.write("main.tf", &usual.render())?;
+    night.terraform.write_file("main.tf", &usual.render())?;
     night.terraform.destroy().context("the guide's second step")?;
 
     // An older etcd is to start with it.
     let from = |name: &str, version: &str| -> Result<Configuration> {
-        let binary = format!("{{ host_path = {} }}", quoted(&format!("/opt/etcd/{version}")));
+        let binary = format!("{{ host_path = {} }}", hcl_string(&format!("/opt/etcd/{version}")));
         let usual = usual
             .clone()
-            .member("version", quoted(version))
-            .member("binary", binary);
-        Ok(usual.cluster("restore", restore(&folder.join(name), "")))
+            .with_member("version", hcl_string(version))
+            .with_member("binary", binary);
+        Ok(usual.with_cluster("restore", restore_hcl(&folder.join(name), "")))
     };
     fs::copy(folder.join("action.db"), folder.join("kept.db"))?;
-    night.refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
+    night.assert_refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
     night
-        .leads_out(&from("kept.db", ETCD)?, &THREE)
+        .assert_apply_recovers(&from("kept.db", ETCD_VERSION)?, &THREE_HOSTS)
         .context("a release of 3.6")?;
-    night.leads_out(&usual, &THREE).context("without `restore`")
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("without `restore`")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_members_works() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix("advice-members")).only(&four).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &four)?;
+    let lab = LabSpec::standard(&lab_prefix("advice-members"))
+        .only_hosts(&four)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &four)?;
 
     // An older etcd.
-    let older = self::usual(&lab, &THREE)?
-        .member("version", quoted("3.5.30"))
-        .member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
-    let (_, said) = night.refused(&older, &["allow_downgrade = true"])?;
+    let older = self::config_with_short_timeouts(&lab, &THREE_HOSTS)?
+        .with_member("version", hcl_string("3.5.30"))
+        .with_member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
+    let (_, said) = night.assert_refused(&older, &["allow_downgrade = true"])?;
     ensure!(
-        between(&said, "Set `version` to ", " again, and apply")? == ETCD,
+        text_between(&said, "Set `version` to ", " again, and apply")? == ETCD_VERSION,
         "{said}"
     );
 
     // One of three is down when another one is to join.
     lab.power_off("c1")?;
-    night.refused(
+    night.assert_refused(
         &usual,
         &["Code: member-join-unsafe", "Bring the unhealthy members back"],
     )?;
     lab.power_on("c1")?;
-    night.leads_out(&usual, &four).context("there was no room")?;
+    night
+        .assert_apply_recovers(&usual, &four)
+        .context("there was no room")?;
 
     // One was removed, and does not know it.
     let id = member_list(&lab, "a1")?.into_iter().find(|one| one.name == "c1");
     let id = id.context("c1 is not listed")?.id;
-    on(&lab, "c1", "systemctl kill --signal=STOP etcd-main")?;
-    ctl(&lab, "a1", &format!("member remove {id:x}"))?;
-    let changed = usual.clone().member("config", "{ \"snapshot-count\" = \"20001\" }");
-    let (said, _) = night.refused(&changed, &["Code: member-not-listed", "Stop the member's service"])?;
-    on(&lab, "c1", command(&said, "systemctl stop")?)?;
-    night.leads_out(&changed, &four).context("it was removed")?;
-    night.leads_out(&usual, &four)?;
+    run_on(&lab, "c1", "systemctl kill --signal=STOP etcd-main")?;
+    run_etcdctl(&lab, "a1", &format!("member remove {id:x}"))?;
+    let changed = usual
+        .clone()
+        .with_member("config", "{ \"snapshot-count\" = \"20001\" }");
+    let (said, _) = night.assert_refused(&changed, &["Code: member-not-listed", "Stop the member's service"])?;
+    run_on(&lab, "c1", advised_command(&said, "systemctl stop")?)?;
+    night.assert_apply_recovers(&changed, &four).context("it was removed")?;
+    night.assert_apply_recovers(&usual, &four)?;
 
     // A server has the leftovers of another cluster with this name.
-    on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
-    let (said, _) = night.refused(&usual, &["Code: member-other-cluster", "move that member's data aside"])?;
-    on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
-    night.leads_out(&usual, &four).context("the data of another cluster")?;
+    run_on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
+    let (said, _) = night.assert_refused(&usual, &["Code: member-other-cluster", "move that member's data aside"])?;
+    run_on(&lab, "b1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
+    night
+        .assert_apply_recovers(&usual, &four)
+        .context("the data of another cluster")?;
 
     // A second cluster beside it.
     let two = ["a1", "b1"];
-    let second = Night {
+    let second = AdviceFollower {
         lab: &lab,
         terraform: Terraform::new(&lab, "1.15")?,
     };
-    let beside = self::usual(&lab, &two)?;
-    second.terraform.configure(&beside.render())?;
-    second.refused(
+    let beside = self::config_with_short_timeouts(&lab, &two)?;
+    second.terraform.write_config_and_init(&beside.render())?;
+    second.assert_refused(
         &beside,
         &["belongs to a cluster of the same name", "choose a different name"],
     )?;
-    let mut beside = beside.cluster("name", quoted("other"));
-    second.refused(&beside, &["port 2380 is in use by", "Choose a different port"])?;
+    let mut beside = beside.with_cluster("name", hcl_string("other"));
+    second.assert_refused(&beside, &["port 2380 is in use by", "Choose a different port"])?;
     for host in two {
         beside = beside
-            .server(host, "peer_port", "2390")
-            .server(host, "client_port", "2389");
+            .with_server(host, "peer_port", "2390")
+            .with_server(host, "client_port", "2389");
     }
-    second.terraform.write("main.tf", &beside.render())?;
+    second.terraform.write_file("main.tf", &beside.render())?;
     second.terraform.apply().context("another name, and other ports")?;
-    second.terraform.nothing_to_do()?;
-    night.is_whole(&four).context("beside another cluster")?;
+    second.terraform.assert_empty_plan()?;
+    night.assert_cluster_intact(&four).context("beside another cluster")?;
     second.terraform.destroy()?;
-    night.is_whole(&four).context("the other cluster is gone")?;
+    night
+        .assert_cluster_intact(&four)
+        .context("the other cluster is gone")?;
 
     // The state is older than the member's data directory.
-    let state = night.terraform.work().join("terraform.tfstate");
+    let state = night.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
     let moved = usual
         .clone()
-        .member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/other\" : null");
+        .with_member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/other\" : null");
     night
         .terraform
-        .write("main.tf", &moved.clone().members_on(&["a1", "a2", "c1"]).render())?;
+        .write_file("main.tf", &moved.clone().members_on(&["a1", "a2", "c1"]).render())?;
     night.terraform.apply()?;
-    night.leads_out(&moved, &four)?;
+    night.assert_apply_recovers(&moved, &four)?;
     fs::write(&state, before)?;
-    night.refused(
+    night.assert_refused(
         &usual,
         &[
             "Set `data_dir` to \"/var/lib/etcd/other\"",
@@ -319,41 +349,51 @@ fn advice_about_members_works() -> Result<()> {
         .terraform
         .run(&["state", "rm", "etcd_member.this[\"b1\"]"])?
         .ok()?;
-    night.leads_out(&moved, &four).context("the state was older")
+    night
+        .assert_apply_recovers(&moved, &four)
+        .context("the state was older")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_adoption_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
+    let lab = LabSpec::standard(&lab_prefix("advice-plain"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &THREE, ETCD, PlainSetup::Debian, &terraform.work())?;
-    ctl(&lab, "a1", "put kept yes")?;
-    let usual = configuration(&lab, &THREE, ETCD, PlainSetup::Debian)?
-        .member("timeouts", "{ create = \"60s\", update = \"60s\" }");
-    terraform.configure(&usual.render())?;
-    let night = Night { lab: &lab, terraform };
-    let imports = imports(&lab, &THREE, PlainSetup::Debian, true)?;
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(
+        &lab,
+        &THREE_HOSTS,
+        ETCD_VERSION,
+        PlainSetup::Debian,
+        &terraform.work_dir(),
+    )?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    let usual = adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::Debian)?
+        .with_member("timeouts", "{ create = \"60s\", update = \"60s\" }");
+    terraform.write_config_and_init(&usual.render())?;
+    let night = AdviceFollower { lab: &lab, terraform };
+    let imports = import_blocks(&lab, &THREE_HOSTS, PlainSetup::Debian, true)?;
 
     // Its log is in a folder of its own.
     let aside = "systemctl stop etcd; mv /var/lib/etcd/default/member/wal /var/lib/etcd/log; \
                  echo ETCD_WAL_DIR=/var/lib/etcd/log >>/etc/default/etcd; systemctl start etcd";
-    on(&lab, "c1", aside)?;
-    night.terraform.write("import.tf", &imports)?;
-    let (_, said) = night.refused(
+    run_on(&lab, "c1", aside)?;
+    night.terraform.write_file("import.tf", &imports)?;
+    let (_, said) = night.assert_refused(
         &usual,
         &[
             "Server c1: the member is started with wal-dir",
             "start the member without this option",
         ],
     )?;
-    let log = between(&said, "Stop the member, move ", " to `member/wal`")?;
+    let log = text_between(&said, "Stop the member, move ", " to `member/wal`")?;
     let back = format!(
         "systemctl stop etcd; mv {log} /var/lib/etcd/default/member/wal; sed -i /WAL_DIR/d /etc/default/etcd; systemctl start etcd"
     );
-    on(&lab, "c1", &back)?;
-    fs::remove_file(night.terraform.work().join("import.tf"))?;
+    run_on(&lab, "c1", &back)?;
+    fs::remove_file(night.terraform.work_dir().join("import.tf"))?;
 
     // Imported, and not adopted: it is forgotten.
     let import = |which: fn(&str) -> bool| -> Result<()> {
@@ -365,7 +405,7 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
         }
         Ok(())
     };
-    night.terraform.write("main.tf", &usual.render())?;
+    night.terraform.write_file("main.tf", &usual.render())?;
     import(|_| true)?;
     let destroyed = night
         .terraform
@@ -386,27 +426,31 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
     let removed = blocks.map(|one| block.replace("etcd_member.<label>", one));
     night
         .terraform
-        .write("main.tf", &(provider.render() + &removed.concat()))?;
+        .write_file("main.tf", &(provider.render() + &removed.concat()))?;
     night.terraform.apply()?;
     ensure!(
         night.terraform.state()?["values"].is_null(),
         "something is left in the state"
     );
-    one_cluster(&lab, &THREE)?;
+    assert_one_cluster(&lab, &THREE_HOSTS)?;
 
     // One of the members was not imported.
-    night.terraform.write("main.tf", &usual.render())?;
+    night.terraform.write_file("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
-    let newer = configuration(&lab, &THREE, "3.7.3", PlainSetup::Debian)?;
-    night.refused(
+    let newer = adoption_config(&lab, &THREE_HOSTS, "3.7.3", PlainSetup::Debian)?;
+    night.assert_refused(
         &newer,
         &["Adopt it with `version` set to a release of 3.6", "in a later apply"],
     )?;
-    night.refused(
+    night.assert_refused(
         &usual,
         &["this member was not imported", "Import this member with adopted_from"],
     )?;
     import(|address| address.contains("this[\"c1\"]"))?;
-    night.leads_out(&usual, &THREE).context("all are imported")?;
-    night.leads_out(&newer, &THREE).context("a newer version afterwards")
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("all are imported")?;
+    night
+        .assert_apply_recovers(&newer, &THREE_HOSTS)
+        .context("a newer version afterwards")
 }

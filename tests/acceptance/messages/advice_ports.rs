@@ -3,26 +3,28 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::configuration::quoted;
-use crate::harness::outside::{ctl, on};
-use crate::messages::advice::{ETCD, Night, THREE, between, usual};
-use crate::prefix;
+use crate::harness::configuration::hcl_string;
+use crate::harness::observe::{run_etcdctl, run_on};
+use crate::lab_prefix;
+use crate::messages::advice::{AdviceFollower, ETCD_VERSION, THREE_HOSTS, config_with_short_timeouts, text_between};
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-ports")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &THREE)?;
+fn advice_in_the_middle_of_a_change_works() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("advice-ports"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
 
     // The others are down, so they can't learn the new port of b1, which is stopped.
-    let moved = usual.clone().server("b1", "peer_port", "2390");
-    on(&lab, "b1", "systemctl stop etcd-main")?;
+    let moved = usual.clone().with_server("b1", "peer_port", "2390");
+    run_on(&lab, "b1", "systemctl stop etcd-main")?;
     lab.power_off("a1")?;
     lab.power_off("c1")?;
-    night.refused(
+    night.assert_refused(
         &moved,
         &[
             "was started with its previous settings",
@@ -31,27 +33,31 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     )?;
     lab.power_on("a1")?;
     lab.power_on("c1")?;
-    night.leads_out(&moved, &THREE).context("at its former port")?;
-    let state = night.terraform.work().join("terraform.tfstate");
+    night
+        .assert_apply_recovers(&moved, &THREE_HOSTS)
+        .context("at its former port")?;
+    let state = night.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
 
     // b1 runs at another port already, and the state does not know it: the apply was cut off. Then the others went down.
-    let again = usual.clone().server("b1", "peer_port", "2391");
-    night.leads_out(&again, &THREE)?;
+    let again = usual.clone().with_server("b1", "peer_port", "2391");
+    night.assert_apply_recovers(&again, &THREE_HOSTS)?;
     fs::write(&state, before)?;
     lab.power_off("a1")?;
     lab.power_off("c1")?;
-    night.refused(&again, &["did not become part of a cluster with a leader"])?;
+    night.assert_refused(&again, &["did not become part of a cluster with a leader"])?;
     lab.power_on("a1")?;
     lab.power_on("c1")?;
-    night.leads_out(&again, &THREE).context("at its new port")?;
+    night
+        .assert_apply_recovers(&again, &THREE_HOSTS)
+        .context("at its new port")?;
 
     // The member that a snapshot is to come from does not answer.
     let action = |more: &str| -> Result<()> {
-        let path = quoted(&night.terraform.work().join("taken.db").display().to_string());
+        let path = hcl_string(&night.terraform.work_dir().join("taken.db").display().to_string());
         let config = format!("cluster = etcd_cluster.main\n    path = {path}\n    {more}");
         let text = format!("action \"etcd_snapshot\" \"now\" {{\n  config {{\n    {config}\n  }}\n}}\n");
-        night.terraform.write("snapshot.tf", &text)
+        night.terraform.write_file("snapshot.tf", &text)
     };
     let invoke = [
         "apply",
@@ -60,7 +66,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
         "-no-color",
         "-invoke=action.etcd_snapshot.now",
     ];
-    on(&lab, "c1", "systemctl stop etcd-main")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main")?;
     action("member = \"c1\"")?;
     let output = night.terraform.run(&invoke)?;
     let said = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -70,36 +76,45 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     );
     action("")?;
     night.terraform.run(&invoke)?.ok().context("without `member`")?;
-    fs::remove_file(night.terraform.work().join("snapshot.tf"))?;
-    night.leads_out(&again, &THREE)
+    fs::remove_file(night.terraform.work_dir().join("snapshot.tf"))?;
+    night.assert_apply_recovers(&again, &THREE_HOSTS)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_versions_too_far_apart_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-apart")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
+    let lab = LabSpec::standard(&lab_prefix("advice-apart"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
     night.terraform.destroy()?;
-    let usual = usual(&lab, &THREE)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let versions = |of_a1: &str, of_others: &str| {
-        let version = format!("each.key == \"a1\" ? {} : {}", quoted(of_a1), quoted(of_others));
+        let version = format!("each.key == \"a1\" ? {} : {}", hcl_string(of_a1), hcl_string(of_others));
         let binary = format!("{{ host_path = \"/opt/etcd/${{{version}}}\" }}");
-        usual.clone().member("version", version).member("binary", binary)
+        usual
+            .clone()
+            .with_member("version", version)
+            .with_member("binary", binary)
     };
     let old = "3.5.30";
-    night.terraform.write("main.tf", &versions(old, old).render())?;
+    night.terraform.write_file("main.tf", &versions(old, old).render())?;
     night.terraform.apply()?;
-    ctl(&lab, "a1", "put kept yes")?;
-    night.leads_out(&versions(ETCD, old), &THREE)?;
-    let (_, said) = night.refused(
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    night.assert_apply_recovers(&versions(ETCD_VERSION, old), &THREE_HOSTS)?;
+    let (_, said) = night.assert_refused(
         &versions("3.7.3", old),
         &[
             "another member of the cluster still runs 3.5",
             "Then set `version` to 3.7",
         ],
     )?;
-    let every = between(&said, "Set `version` of every member to ", ", and apply")?;
+    let every = text_between(&said, "Set `version` of every member to ", ", and apply")?;
     ensure!(every == "3.6", "{said}");
-    night.leads_out(&versions(ETCD, ETCD), &THREE).context("all at 3.6")?;
-    night.leads_out(&versions("3.7.3", "3.7.3"), &THREE).context("and on")
+    night
+        .assert_apply_recovers(&versions(ETCD_VERSION, ETCD_VERSION), &THREE_HOSTS)
+        .context("all at 3.6")?;
+    night
+        .assert_apply_recovers(&versions("3.7.3", "3.7.3"), &THREE_HOSTS)
+        .context("and on")
 }

@@ -3,45 +3,53 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::data::nospace::{member_id, raise};
-use crate::disasters::snapshots::resource;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{ctl, eventually, on, to_lead};
+use crate::data::nospace::{member_id, raise_alarm};
+use crate::disasters::snapshots::snapshot_hcl;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
-use crate::messages::advice::{ETCD, Night, THREE, between, usual};
-use crate::prefix;
+use crate::lab_prefix;
+use crate::messages::advice::{AdviceFollower, ETCD_VERSION, THREE_HOSTS, config_with_short_timeouts, text_between};
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{PlainSetup, configuration, imports, make};
+use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_scheduled_snapshots_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-taking")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &THREE)?;
-    let hourly = usual.clone().member("snapshots", "{ schedule = \"hourly\" }");
+    let lab = LabSpec::standard(&lab_prefix("advice-taking"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
+    let hourly = usual.clone().with_member("snapshots", "{ schedule = \"hourly\" }");
 
-    let past = usual.clone().member("snapshots", "{ schedule = \"2020-01-01 00:00\" }");
-    night.refused(&past, &["never comes", "Set another `schedule`, and apply"])?;
-    night.leads_out(&hourly, &THREE).context("another schedule")?;
+    let past = usual
+        .clone()
+        .with_member("snapshots", "{ schedule = \"2020-01-01 00:00\" }");
+    night.assert_refused(&past, &["never comes", "Set another `schedule`, and apply"])?;
+    night
+        .assert_apply_recovers(&hourly, &THREE_HOSTS)
+        .context("another schedule")?;
 
     // The programs of one server are without those that take snapshots.
-    on(
+    run_on(
         &lab,
         "b1",
-        &format!("mkdir /srv/etcd; cp /opt/etcd/{ETCD}/etcd /srv/etcd/"),
+        &format!("mkdir /srv/etcd; cp /opt/etcd/{ETCD_VERSION}/etcd /srv/etcd/"),
     )?;
-    let place = format!("each.key == \"b1\" ? \"/srv/etcd\" : \"/opt/etcd/{ETCD}\"");
-    let bare = hourly.member("binary", format!("{{ host_path = {place} }}"));
+    let place = format!("each.key == \"b1\" ? \"/srv/etcd\" : \"/opt/etcd/{ETCD_VERSION}\"");
+    let bare = hourly.with_member("binary", format!("{{ host_path = {place} }}"));
     for tool in ["etcdctl", "etcdutl"] {
-        let (_, said) = night.refused(&bare, &["put it next to etcd"])?;
-        ensure!(between(&said, "/srv/etcd has no ", ",")? == tool, "{said}");
-        on(&lab, "b1", &format!("cp /opt/etcd/{ETCD}/{tool} /srv/etcd/"))?;
+        let (_, said) = night.assert_refused(&bare, &["put it next to etcd"])?;
+        ensure!(text_between(&said, "/srv/etcd has no ", ",")? == tool, "{said}");
+        run_on(&lab, "b1", &format!("cp /opt/etcd/{ETCD_VERSION}/{tool} /srv/etcd/"))?;
     }
-    night.leads_out(&bare, &THREE).context("the programs are there")?;
-    night.leads_out(&usual, &THREE)?;
+    night
+        .assert_apply_recovers(&bare, &THREE_HOSTS)
+        .context("the programs are there")?;
+    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // All members have an alarm.
     let only = [
@@ -51,10 +59,10 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
         "-no-color",
         "-target=etcd_snapshot.main",
     ];
-    let file = night.terraform.work().join("main.db");
+    let file = night.terraform.work_dir().join("main.db");
     let taken = |more: &str, words: &str| -> Result<()> {
-        let text = resource(&format!("path = {}\n  {more}", quoted(&file.display().to_string())));
-        night.terraform.write("snapshot.tf", &text)?;
+        let text = snapshot_hcl(&format!("path = {}\n  {more}", hcl_string(&file.display().to_string())));
+        night.terraform.write_file("snapshot.tf", &text)?;
         let output = night.terraform.run(&only)?;
         eprintln!("{}", output.stderr);
         let said = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -64,17 +72,19 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
         );
         Ok(())
     };
-    for host in THREE {
-        raise(&lab, "a1", member_id(&lab, host)?, "CORRUPT")?;
+    for host in THREE_HOSTS {
+        raise_alarm(&lab, "a1", member_id(&lab, host)?, "CORRUPT")?;
     }
     taken("", "name it in `member`")?;
     taken("member = \"a1\"", "")?;
-    ctl(&lab, "a1", "alarm disarm")?;
-    fs::remove_file(night.terraform.work().join("snapshot.tf"))?;
-    night.leads_out(&usual, &THREE).context("without the alarm")?;
+    run_etcdctl(&lab, "a1", "alarm disarm")?;
+    fs::remove_file(night.terraform.work_dir().join("snapshot.tf"))?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("without the alarm")?;
     // The same apply starts them first.
-    for host in THREE {
-        on(&lab, host, "systemctl stop etcd-main")?;
+    for host in THREE_HOSTS {
+        run_on(&lab, host, "systemctl stop etcd-main")?;
     }
     taken("", "").context("all members were stopped")
 }
@@ -82,54 +92,62 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_after_another_members_failure_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-halted")).only(&THREE).up()?;
-    let night = Night::new(&lab)?;
-    let usual = usual(&lab, &THREE)?;
-    let option = |text: &str| usual.clone().member("config", text);
+    let lab = LabSpec::standard(&lab_prefix("advice-halted"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = AdviceFollower::new(&lab)?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
+    let option = |text: &str| usual.clone().with_member("config", text);
 
     // etcd refuses an option on all of them.
-    let (_, said) = night.refused(
+    let (_, said) = night.assert_refused(
         &option("{ \"auto-compaction-retention\" = \"never\" }"),
         &["Code: member-restarts-halted", "does not accept this configuration"],
     )?;
-    let failed = between(&said, "Fix the error that is reported for ", ", and apply again")?;
+    let failed = text_between(&said, "Fix the error that is reported for ", ", and apply again")?;
     ensure!(
-        said.contains(&format!("server {failed}: etcd {ETCD} does not accept")),
+        said.contains(&format!("server {failed}: etcd {ETCD_VERSION} does not accept")),
         "{said}"
     );
-    night.leads_out(&usual, &THREE).context("without the option")?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("without the option")?;
 
     // Two can't be started. The first of them fails, and no other member is restarted.
-    to_lead(&lab, &THREE, "a1")?;
+    move_leader_to(&lab, &THREE_HOSTS, "a1")?;
     for host in ["b1", "c1"] {
         let fails = "mkdir -p /etc/systemd/system/etcd-main.service.d
             printf '[Service]\\nExecStartPre=/bin/false\\n' >/etc/systemd/system/etcd-main.service.d/fails.conf; systemctl daemon-reload";
-        on(&lab, host, fails)?;
+        run_on(&lab, host, fails)?;
     }
     let changed = option("{ \"snapshot-count\" = \"20001\" }");
-    let (_, said) = night.refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
-    let failed = between(&said, "Fix the error that is reported for ", ", and apply again")?;
+    let (_, said) = night.assert_refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
+    let failed = text_between(&said, "Fix the error that is reported for ", ", and apply again")?;
     ensure!(said.contains(&format!("Error: Member {failed} ")), "{said}");
     for host in ["b1", "c1"] {
-        on(
+        run_on(
             &lab,
             host,
             "rm -r /etc/systemd/system/etcd-main.service.d; systemctl daemon-reload",
         )?;
     }
-    night.leads_out(&changed, &THREE).context("they can be started")
+    night
+        .assert_apply_recovers(&changed, &THREE_HOSTS)
+        .context("they can be started")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_a_token_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-token")).only(&THREE).up()?;
-    let usual = usual(&lab, &THREE)?.cluster("token", quoted("ours"));
-    let night = Night::after(&lab, &usual)?;
+    let lab = LabSpec::standard(&lab_prefix("advice-token"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_cluster("token", hcl_string("ours"));
+    let night = AdviceFollower::with_cluster(&lab, &usual)?;
 
     // The state is lost, and the token is the user's own.
-    night.terraform.forget()?;
-    let (said, _) = night.refused(
+    night.terraform.delete_state()?;
+    let (said, _) = night.assert_refused(
         &usual,
         &[
             "holds the data of a member of this cluster",
@@ -137,85 +155,104 @@ fn advice_about_a_token_works() -> Result<()> {
         ],
     )?;
     night.write_advised_imports(&said)?;
-    night.leads_out(&usual, &THREE).context("imported")?;
-    fs::remove_file(night.terraform.work().join("import.tf"))?;
+    night.assert_apply_recovers(&usual, &THREE_HOSTS).context("imported")?;
+    fs::remove_file(night.terraform.work_dir().join("import.tf"))?;
 
     // A quorum is lost, and a server does not say whose its data is.
-    on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     let nameless = "systemctl stop etcd-main; rm -f /etc/etcd/main/token /etc/etcd/main/founded";
-    on(&lab, "b1", nameless)?;
+    run_on(&lab, "b1", nameless)?;
     let words = "main goes on from c1, and what only others had is lost";
     let recovery = format!(
         "{{ survivor = \"c1\", lost = [], accept_data_loss = {} }}",
-        quoted(words)
+        hcl_string(words)
     );
-    let recovering = usual.clone().cluster("recovery", recovery);
-    night.refused(&recovering, &["Set `token` to a different value"])?;
-    let recovering = recovering.cluster("token", quoted("next"));
-    let (_, said) = night.refused(
+    let recovering = usual.clone().with_cluster("recovery", recovery);
+    night.assert_refused(&recovering, &["Set `token` to a different value"])?;
+    let recovering = recovering.with_cluster("token", hcl_string("next"));
+    let (_, said) = night.assert_refused(
         &recovering,
         &["holds data of an unknown cluster", "write the cluster's `token` into"],
     )?;
-    let file = between(&said, "write the cluster's `token` into ", " on b1, and apply")?;
-    on(&lab, "b1", &format!("echo ours >{file}"))?;
-    night.refused(&recovering, &["Remove `recovery` from the configuration, and apply"])?;
-    night.leads_out(&usual, &THREE).context("a quorum has its data")
+    let file = text_between(&said, "write the cluster's `token` into ", " on b1, and apply")?;
+    run_on(&lab, "b1", &format!("echo ours >{file}"))?;
+    night.assert_refused(&recovering, &["Remove `recovery` from the configuration, and apply"])?;
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("a quorum has its data")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-half")).only(&THREE).up()?;
+    let lab = LabSpec::standard(&lab_prefix("advice-half"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &THREE, ETCD, PlainSetup::Own, &terraform.work())?;
-    ctl(&lab, "a1", "put kept yes")?;
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(
+        &lab,
+        &THREE_HOSTS,
+        ETCD_VERSION,
+        PlainSetup::HandWrittenTls,
+        &terraform.work_dir(),
+    )?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
     let all_options = |host: &str, edit: &str| -> Result<()> {
-        on(
+        run_on(
             &lab,
             host,
             &format!("sed -i {edit} /etc/kv-store.yaml; systemctl restart kv-store"),
         )?;
-        eventually("it answers", || Ok(ctl(&lab, host, "endpoint health").is_ok()))
+        eventually("it answers", || Ok(run_etcdctl(&lab, host, "endpoint health").is_ok()))
     };
-    for host in THREE {
+    for host in THREE_HOSTS {
         all_options(
             host,
             "-E '/^client-transport/,$ s/(client-cert-auth|trusted-ca-file)/#&/'",
         )?;
     }
-    let usual = configuration(&lab, &THREE, ETCD, PlainSetup::Own)?;
-    terraform.configure(&usual.render())?;
-    terraform.write("import.tf", &imports(&lab, &THREE, PlainSetup::Own, true)?)?;
-    let night = Night { lab: &lab, terraform };
-    night.refused(
+    let usual = adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::HandWrittenTls)?;
+    terraform.write_config_and_init(&usual.render())?;
+    terraform.write_file(
+        "import.tf",
+        &import_blocks(&lab, &THREE_HOSTS, PlainSetup::HandWrittenTls, true)?,
+    )?;
+    let night = AdviceFollower { lab: &lab, terraform };
+    night.assert_refused(
         &usual,
         &[
             "trusted-ca-file is not set",
             "Then configure the members that way, one at a time",
         ],
     )?;
-    for host in THREE {
+    for host in THREE_HOSTS {
         all_options(host, "'s/#//'")?;
     }
-    night.leads_out(&usual, &THREE).context("clients show certificates")
+    night
+        .assert_apply_recovers(&usual, &THREE_HOSTS)
+        .context("clients show certificates")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_upgrading_an_old_release_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("advice-old")).only(&THREE).up()?;
-    let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE, version) };
-    let night = Night::after(&lab, &with("3.5.16")?)?;
-    night.refused(
-        &with(ETCD)?,
+    let lab = LabSpec::standard(&lab_prefix("advice-old"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE_HOSTS, version) };
+    let night = AdviceFollower::with_cluster(&lab, &with("3.5.16")?)?;
+    night.assert_refused(
+        &with(ETCD_VERSION)?,
         &[
             "Set `version` to 3.5.26 or a later patch level first",
-            &format!("Then upgrade to {ETCD}"),
+            &format!("Then upgrade to {ETCD_VERSION}"),
         ],
     )?;
     night
-        .leads_out(&with("3.5.30")?, &THREE)
+        .assert_apply_recovers(&with("3.5.30")?, &THREE_HOSTS)
         .context("a later patch level")?;
-    night.leads_out(&with(ETCD)?, &THREE).context("the next minor version")
+    night
+        .assert_apply_recovers(&with(ETCD_VERSION)?, &THREE_HOSTS)
+        .context("the next minor version")
 }

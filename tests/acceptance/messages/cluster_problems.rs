@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{eventually, one_cluster, started};
-use crate::harness::printed::{flat_output_and_exit_code, has};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_start_times};
+use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
-fn once(text: &str, what: &str) -> Result<()> {
+fn assert_occurs_once(text: &str, what: &str) -> Result<()> {
     let times = text.matches(what).count();
     ensure!(times == 1, "{what:?} is said {times} times: {text}");
     Ok(())
@@ -24,10 +24,12 @@ fn once(text: &str, what: &str) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
-    let lab = Builder::standard(&prefix("complaints")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("complaints"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
     // Two of three are stopped.
@@ -35,8 +37,8 @@ fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
         lab.exec(host, "systemctl stop etcd-main")?.ok()?;
     }
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
-    once(&text, "Warning: The cluster main has no quorum")?;
-    has(
+    assert_occurs_once(&text, "Warning: The cluster main has no quorum")?;
+    assert_contains_all(
         &text,
         &[
             "0 of its 3 members",
@@ -47,25 +49,25 @@ fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
         ],
     )?;
     terraform.apply().context("the stopped members are started")?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // One does not reach the others, which have a quorum.
-    lab.cut("A", "B")?;
+    lab.cut_link("A", "B")?;
     eventually("b1 loses its leader", || {
-        Ok(crate::harness::outside::status(&lab, "b1").map_or(true, |own| own.leader == 0))
+        Ok(crate::harness::observe::member_status(&lab, "b1").map_or(true, |own| own.leader_id == 0))
     })?;
     terraform
-        .coded("plan", &[])?
-        .warned("member-cut-off", &["b1", "etcd_cluster_status"])?;
-    lab.heal("A", "B")?;
-    crate::failures::power_cuts::comes_back(&lab, &HOSTS)?;
+        .run_with_codes("plan", &[])?
+        .expect_warning("member-cut-off", &["b1", "etcd_cluster_status"])?;
+    lab.heal_link("A", "B")?;
+    crate::failures::power_cuts::wait_for_cluster(&lab, &HOSTS)?;
 
     // A restart that has to wait for a server which is down: named, and not waited for a minute.
     lab.power_off("b1")?;
     let other = configuration
         .clone()
-        .member("config", "{ \"snapshot-count\" = \"20001\" }");
-    terraform.write("main.tf", &other.render())?;
+        .with_member("config", "{ \"snapshot-count\" = \"20001\" }");
+    terraform.write_file("main.tf", &other.render())?;
     let begun = Instant::now();
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
@@ -74,20 +76,20 @@ fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
         "it took {:?}",
         begun.elapsed()
     );
-    once(
+    assert_occurs_once(
         &text,
         "These members are not healthy: b1: the server could not be reached",
     )?;
-    has(&text, &["for the same reason as the member of"])?;
+    assert_contains_all(&text, &["for the same reason as the member of"])?;
     lab.power_on("b1")?;
     eventually("b1 is back", || {
         Ok(lab.exec("b1", "systemctl is-active etcd-main")?.success())
     })?;
     terraform.apply().context("with all servers")?;
-    terraform.nothing_to_do()
+    terraform.assert_empty_plan()
 }
 
-fn configurations(lab: &Lab) -> Result<Vec<String>> {
+fn etcd_config_files(lab: &Lab) -> Result<Vec<String>> {
     let sums = HOSTS
         .iter()
         .map(|host| lab.exec(host, "cat /etc/etcd/main/etcd.yaml")?.ok());
@@ -95,7 +97,7 @@ fn configurations(lab: &Lab) -> Result<Vec<String>> {
 }
 
 /// The member on `b1` can't read its database any more.
-fn spoil(lab: &Lab) -> Result<()> {
+fn corrupt_b1_database(lab: &Lab) -> Result<()> {
     let spoil = "systemctl stop etcd-main; dd if=/dev/zero of=/var/lib/etcd/main/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
                  systemctl start --no-block etcd-main";
     lab.exec("b1", spoil)?.ok().map(drop)
@@ -104,21 +106,21 @@ fn spoil(lab: &Lab) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
-    let lab = Builder::standard(&prefix("endings")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("endings")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
     // An option that etcd refuses: it is asked before any member is restarted, and the cause is said.
-    let before = (started(&lab, &HOSTS)?, configurations(&lab)?);
+    let before = (member_start_times(&lab, &HOSTS)?, etcd_config_files(&lab)?);
     let refused = configuration
         .clone()
-        .member("config", "{ \"auto-compaction-retention\" = \"never\" }");
-    terraform.write("main.tf", &refused.render())?;
+        .with_member("config", "{ \"auto-compaction-retention\" = \"never\" }");
+    terraform.write_file("main.tf", &refused.render())?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "was not changed",
@@ -126,7 +128,7 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
             "error parsing CompactionRetention: time: invalid duration \\\"never\\\"",
         ],
     )?;
-    let after = (started(&lab, &HOSTS)?, configurations(&lab)?);
+    let after = (member_start_times(&lab, &HOSTS)?, etcd_config_files(&lab)?);
     ensure!(before == after, "a member was restarted, or its files are others");
 
     // A folder that is full: which file, why, and what was changed.
@@ -135,11 +137,11 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     lab.exec("a1", fill)?.ok()?;
     let other = configuration
         .clone()
-        .member("config", "{ \"snapshot-count\" = \"20001\" }");
-    terraform.write("main.tf", &other.render())?;
+        .with_member("config", "{ \"snapshot-count\" = \"20001\" }");
+    terraform.write_file("main.tf", &other.render())?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(
+    assert_contains_all(
         &text,
         &[
             "/etc/etcd/main/pki/peer-ca.crt can't be written: No space left on device",
@@ -148,21 +150,24 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
         ],
     )?;
     ensure!(!text.contains("I/O error"), "{text}");
-    ensure!(started(&lab, &["a1"])?["a1"] == before.0["a1"], "a1 was restarted");
+    ensure!(
+        member_start_times(&lab, &["a1"])?["a1"] == before.0["a1"],
+        "a1 was restarted"
+    );
     lab.exec("a1", "umount /etc/etcd")?.ok()?;
     terraform.apply().context("with room")?;
-    terraform.write("main.tf", &configuration.render())?;
+    terraform.write_file("main.tf", &configuration.render())?;
     terraform.apply().context("without the option")?;
 
-    spoil(&lab)?;
+    corrupt_b1_database(&lab)?;
     eventually("it ends again and again", || {
         let times = lab.exec("b1", "systemctl show -p NRestarts --value etcd-main")?.stdout;
         Ok(times.trim().parse::<u32>().unwrap_or_default() >= 3)
     })?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    once(&text, "Warning: The member on server b1 is in a crash loop")?;
-    has(
+    assert_occurs_once(&text, "Warning: The member on server b1 is in a crash loop")?;
+    assert_contains_all(
         &text,
         &[
             "\"restarting\" -> \"running\"",
@@ -175,7 +180,7 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     let replace = "-replace=etcd_member.this[\"b1\"]";
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", replace])?;
     ensure!(code == 0, "the advice did not help: {text}");
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS).map(drop)?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS).map(drop)?;
     Ok(())
 }

@@ -1,17 +1,17 @@
 //! Firewalls that are made of the provider's flows alone, and drop everything else.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::{Map, Value, json};
 
-use crate::harness::configuration::{Configuration, STATUS};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{on, one_cluster, with_stand_in};
+use crate::harness::configuration::{Configuration, STATUS_HCL};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, run_on, with_fake_program};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 /// An address that another resource makes is not known in the first plan; `for_each` needs the keys all the same.
-const RULES: &str = r#"
+const FLOWS_HCL: &str = r#"
 terraform {
   required_providers {
     etcd = { source = "crossnet/etcd" }
@@ -55,12 +55,12 @@ pub(crate) fn flows_with_agents(
     }
     let access = json!({ "ssh": { "terraform": format!("{}/32", lab.controller_address()) } });
     let terraform = Terraform::new(lab, "1.11")?;
-    terraform.configure(&format!(
+    terraform.write_config_and_init(&format!(
         "{}output \"flows\" {{ value = merge(provider::etcd::{function}({servers}{more}), provider::etcd::access_flows({servers}, {access})) }}\n",
-        Configuration::new(lab, &[], CHOSEN)?.only_servers().render()
+        Configuration::new(lab, &[], TESTED_ETCD_VERSION)?.only_servers().render()
     ))?;
     terraform.apply()?;
-    Ok(serde_json::from_value(terraform.output("flows")?)?)
+    Ok(serde_json::from_value(terraform.output_value("flows")?)?)
 }
 
 /// Replaces the firewall of every host.
@@ -78,7 +78,7 @@ pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
             "nft -f - <<'RULES'\ntable inet flows\ndelete table inet flows\ntable inet flows {{\nchain input {{\n\
              type filter hook input priority 0; policy drop;\niif lo accept\nct state established,related accept\n{rules}}}\n}}\nRULES"
         );
-        on(lab, host, &script)?;
+        run_on(lab, host, &script)?;
     }
     Ok(())
 }
@@ -86,21 +86,23 @@ pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Result<()> {
-    const FOUR: [&str; 4] = ["a1", "a2", "b1", "c1"];
-    let mut lab = Builder::standard(&prefix("flows")).only(&FOUR).up()?;
+    const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
+    let mut lab = LabSpec::standard(&lab_prefix("flows"))
+        .only_hosts(&FOUR_HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(RULES)?;
+    terraform.write_config_and_init(FLOWS_HCL)?;
     terraform.apply()?;
     let rule = terraform.attributes("terraform_data.rule[\"a1 peer from b1\"]")?;
     assert_eq!(rule["input"], "203.0.113.21/32");
 
     // The preflight names the flow that is missing.
-    let mut fewer = flows(&lab, "peer_flows", &FOUR[..3])?;
+    let mut fewer = flows(&lab, "peer_flows", &FOUR_HOSTS[..3])?;
     let missing = fewer.remove("b1 peer from a2").context("no such flow")?;
     allow_only(&lab, &fewer)?;
-    terraform.configure(&Configuration::new(&lab, &FOUR[..3], CHOSEN)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &FOUR_HOSTS[..3], TESTED_ETCD_VERSION)?.render())?;
     let said = terraform
-        .apply_fails()?
+        .apply_expecting_failure()?
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
@@ -117,34 +119,35 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     let change = |lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]| {
         let mut flows = flows(lab, "peer_flows", hosts)?;
         allow_only(lab, &flows)?;
-        terraform.configure(&(Configuration::new(lab, hosts, CHOSEN)?.render() + STATUS))?;
+        terraform
+            .write_config_and_init(&(Configuration::new(lab, hosts, TESTED_ETCD_VERSION)?.render() + STATUS_HCL))?;
         terraform.apply()?;
         flows.retain(|_, flow| flow["purpose"] != "ssh");
-        assert_eq!(terraform.output("status")?["peer_flows"], Value::Object(flows));
-        one_cluster(lab, hosts)
+        assert_eq!(terraform.output_value("status")?["peer_flows"], Value::Object(flows));
+        assert_one_cluster(lab, hosts)
     };
-    let cluster = change(&lab, &terraform, &FOUR[..3])?;
-    assert_eq!(change(&lab, &terraform, &FOUR)?, cluster);
-    let state = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    let cluster = change(&lab, &terraform, &FOUR_HOSTS[..3])?;
+    assert_eq!(change(&lab, &terraform, &FOUR_HOSTS)?, cluster);
+    let state = std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     drop(terraform);
-    lab.set_public("b1", [203, 0, 113, 29].into())?;
-    lab.trust("b1")?;
+    lab.set_public_address("b1", [203, 0, 113, 29].into())?;
+    lab.trust_host_key("b1")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.write("terraform.tfstate", &state)?;
-    assert_eq!(change(&lab, &terraform, &FOUR)?, cluster);
+    terraform.write_file("terraform.tfstate", &state)?;
+    assert_eq!(change(&lab, &terraform, &FOUR_HOSTS)?, cluster);
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
-    const TWO: [&str; 2] = ["a1", "b1"];
-    let lab = Builder::standard(&prefix("opens")).only(&TWO).up()?;
-    let mut fewer = flows(&lab, "peer_flows", &TWO)?;
+    const TWO_HOSTS: [&str; 2] = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("opens")).only_hosts(&TWO_HOSTS).start()?;
+    let mut fewer = flows(&lab, "peer_flows", &TWO_HOSTS)?;
     fewer.remove("b1 peer from a1");
     allow_only(&lab, &fewer)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(&Configuration::new(&lab, &TWO, CHOSEN)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &TWO_HOSTS, TESTED_ETCD_VERSION)?.render())?;
     for (program, answer, words) in [
         ("firewall-cmd", "running", "source address=203.0.113.11 port port=2380"),
         (
@@ -158,11 +161,11 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
             "iptables -I INPUT -s 203.0.113.11",
         ),
     ] {
-        let said = with_stand_in(&lab, "b1", program, answer, || terraform.apply_fails())?;
+        let said = with_fake_program(&lab, "b1", program, answer, || terraform.apply_expecting_failure())?;
         ensure!(said.contains(words) && !said.contains("Server a1"), "{said}");
     }
     let said = terraform.apply_errors()?.remove(0).text;
-    on(
+    run_on(
         &lab,
         "b1",
         said.lines()
@@ -170,5 +173,5 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
             .context(said.clone())?,
     )?;
     terraform.apply()?;
-    one_cluster(&lab, &TWO).map(drop)
+    assert_one_cluster(&lab, &TWO_HOSTS).map(drop)
 }

@@ -1,20 +1,20 @@
 //! `/etc/hosts` is written by others: at boot, as cloud-init does with `manage_etc_hosts: true`, and while members run.
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{eventually, one_cluster, status};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_status};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const VERSION: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A unit that writes the file again at each boot, before the network is there (early) or once it is there (late). Which one, it is told by `when`.
-fn rewrites_at_boot(lab: &Lab, host: &str, when: &str) -> Result<()> {
+fn rewrite_hosts_file_at_boot(lab: &Lab, host: &str, when: &str) -> Result<()> {
     let order = match when {
         "early" => "DefaultDependencies=no\nAfter=local-fs.target\nBefore=sysinit.target network-pre.target",
         _ => "Wants=network-online.target\nAfter=network-online.target etcd-main.service",
@@ -39,7 +39,7 @@ fn rewrites_at_boot(lab: &Lab, host: &str, when: &str) -> Result<()> {
 }
 
 /// Whether the host's file has its lines for the cluster once, and no others.
-fn has_names(lab: &Lab, host: &str) -> Result<bool> {
+fn hosts_file_has_cluster_names(lab: &Lab, host: &str) -> Result<bool> {
     let text = lab.read_file(host, "/etc/hosts")?;
     let block = text.matches("# BEGIN etcd cluster main ").count() == 1;
     Ok(block
@@ -51,20 +51,20 @@ fn has_names(lab: &Lab, host: &str) -> Result<bool> {
 #[test]
 fn a_conflicting_hosts_line_and_a_closed_directory_are_reported() -> Result<()> {
     let hosts = ["a1", "b1"];
-    let lab = Builder::standard(&prefix("hosts-odd")).only(&hosts).up()?;
+    let lab = LabSpec::standard(&lab_prefix("hosts-odd")).only_hosts(&hosts).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &hosts, VERSION)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &hosts, ETCD_VERSION)?.render())?;
     lab.exec("a1", "rm /etc/hosts")?.ok()?;
     let foreign = "10.9.9.9 a1.main.etcd.internal";
     lab.exec("b1", &format!("sed -i '1i {foreign}' /etc/hosts"))?.ok()?;
-    let refused = terraform.apply_fails()?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains(&format!("line 1: {foreign}")), "{refused}");
     lab.exec(
         "b1",
         "sed -i 1d /etc/hosts; install -d -m 700 /var/lib/etcd; touch /var/lib/etcd/other",
     )?
     .ok()?;
-    let refused = terraform.apply_fails()?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(
         refused.contains("cannot enter /var/lib/etcd (root:root, mode 700)"),
         "{refused}"
@@ -72,8 +72,8 @@ fn a_conflicting_hosts_line_and_a_closed_directory_are_reported() -> Result<()> 
 
     lab.exec("b1", "chmod 755 /var/lib/etcd")?.ok()?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &hosts)?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &hosts)?;
     let mode = lab.exec("a1", "stat -c %a /etc/hosts")?.ok()?;
     ensure!(mode.trim() == "644", "etcd's user can't read the file: {mode}");
     Ok(())
@@ -81,14 +81,14 @@ fn a_conflicting_hosts_line_and_a_closed_directory_are_reported() -> Result<()> 
 
 #[test]
 fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
-    let lab = Builder::standard(&prefix("hosts-file"))
-        .only(&["a1", "a2", "b1", "c1"])
-        .up()?;
+    let lab = LabSpec::standard(&lab_prefix("hosts-file"))
+        .only_hosts(&["a1", "a2", "b1", "c1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = Configuration::new(&lab, &HOSTS, VERSION)?;
-    terraform.configure(&base.render())?;
+    let base = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&base.render())?;
     terraform.apply()?;
-    let cluster = one_cluster(&lab, &HOSTS)?;
+    let cluster = assert_one_cluster(&lab, &HOSTS)?;
     let processes = |lab: &Lab| -> Result<Vec<String>> {
         HOSTS
             .iter()
@@ -108,7 +108,9 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
             lab.exec(host, write)?.ok()?;
         }
         eventually(&format!("the names are back after {write}"), || {
-            Ok(HOSTS.iter().all(|host| has_names(&lab, host).unwrap_or(false)))
+            Ok(HOSTS
+                .iter()
+                .all(|host| hosts_file_has_cluster_names(&lab, host).unwrap_or(false)))
         })?;
     }
     // A program that writes it again and again does not end what puts them back.
@@ -122,46 +124,51 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
     let first = count(&lab)?;
     eventually("they are put back again and again", || Ok(count(&lab)? >= first + 2))?;
     lab.exec("a1", "systemctl stop again")?.ok()?;
-    eventually("the names are back", || has_names(&lab, "a1"))?;
+    eventually("the names are back", || hosts_file_has_cluster_names(&lab, "a1"))?;
     let alive = lab.exec("a1", "systemctl is-active etcd-hosts@main.path")?;
     ensure!(alive.success(), "{}", alive.stdout);
     ensure!(processes(&lab)? == before, "a member was restarted");
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
     // All servers boot again, without an apply.
     for when in ["early", "late"] {
         for host in HOSTS {
-            rewrites_at_boot(&lab, host, when)?;
+            rewrite_hosts_file_at_boot(&lab, host, when)?;
         }
         for host in HOSTS {
             lab.power_off(host)?;
         }
         // The names must be there before etcd starts, even without a network.
-        lab.plug("c1", false)?;
+        lab.set_plugged("c1", false)?;
         for host in HOSTS {
             lab.power_on(host)?;
         }
         for host in HOSTS {
             eventually("its file was written at boot, and has the names", || {
-                Ok(lab.exec(host, "test -e /run/rewritten")?.success() && has_names(&lab, host)?)
+                Ok(lab.exec(host, "test -e /run/rewritten")?.success() && hosts_file_has_cluster_names(&lab, host)?)
             })?;
         }
-        eventually("two are a quorum", || Ok(one_cluster(&lab, &["a1", "b1"])? == cluster))?;
-        lab.plug("c1", true)?;
-        eventually("the quorum is back", || Ok(one_cluster(&lab, &HOSTS)? == cluster))?;
+        eventually("two are a quorum", || {
+            Ok(assert_one_cluster(&lab, &["a1", "b1"])? == cluster)
+        })?;
+        lab.set_plugged("c1", true)?;
+        eventually(
+            "the quorum is back",
+            || Ok(assert_one_cluster(&lab, &HOSTS)? == cluster),
+        )?;
     }
     let written = writer.stop()?;
     eprintln!("{written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     // A view that changes is kept as it is then, from the first moment on.
-    let more = Configuration::new(&lab, &["a1", "a2", "b1", "c1"], VERSION)?;
-    terraform.write("main.tf", &more.members_on(&HOSTS).render())?;
+    let more = Configuration::new(&lab, &["a1", "a2", "b1", "c1"], ETCD_VERSION)?;
+    terraform.write_file("main.tf", &more.members_on(&HOSTS).render())?;
     terraform.apply()?;
     lab.exec("a1", "echo 127.0.0.1 localhost >/etc/hosts")?.ok()?;
     eventually("the new view is put back", || {
         let text = lab.read_file("a1", "/etc/hosts")?;
-        Ok(text.contains(" a2.main.etcd.internal") && has_names(&lab, "a1")?)
+        Ok(text.contains(" a2.main.etcd.internal") && hosts_file_has_cluster_names(&lab, "a1")?)
     })?;
 
     // One of an earlier version has no copy, and gets what it lacks without a restart.
@@ -169,14 +176,14 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
     lab.exec("a1", earlier)?.ok()?;
     let before = processes(&lab)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ensure!(processes(&lab)? == before, "a member was restarted");
     lab.exec("a1", "echo 127.0.0.1 localhost >/etc/hosts")?.ok()?;
-    eventually("the names are back", || has_names(&lab, "a1"))?;
+    eventually("the names are back", || hosts_file_has_cluster_names(&lab, "a1"))?;
 
     // A file that can't be written keeps no member from starting.
     lab.exec("a1", "echo 127.0.0.1 localhost >/run/hosts; mount --bind -o ro /run/hosts /etc/hosts; mount -o remount,ro,bind /etc/hosts; systemctl restart etcd-main")?.ok()?;
-    eventually("it runs", || Ok(status(&lab, "a1").is_ok()))?;
+    eventually("it runs", || Ok(member_status(&lab, "a1").is_ok()))?;
     let said = lab.exec(
         "a1",
         "journalctl -u etcd-main -o cat | grep \"/etc/hosts can't be written\"",
@@ -185,7 +192,7 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
     lab.exec("a1", "umount /etc/hosts")?.ok()?;
     eventually("the names are back", || {
         lab.exec("a1", "touch /etc/hosts; echo >>/etc/hosts")?.ok()?;
-        has_names(&lab, "a1")
+        hosts_file_has_cluster_names(&lab, "a1")
     })?;
 
     for host in HOSTS {

@@ -1,20 +1,20 @@
 //! A `check` block judges the cluster as the apply leaves it.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::on;
-use crate::harness::terraform::{OPENTOFU, Terraform, VERSIONS};
-use crate::prefix;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::run_on;
+use crate::harness::terraform::{OPENTOFU_VERSION, TERRAFORM_VERSIONS, Terraform};
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const AFTER: &str = "depends_on = [etcd_member.this]";
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const DEPENDS_ON_MEMBERS: &str = "depends_on = [etcd_member.this]";
 
 /// The data source within the block, with `depends_on` and without, and next to the block.
-fn checks() -> String {
+fn check_blocks_hcl() -> String {
     let form = |name: &str, order: &str, within: bool| {
         let data = format!("data \"etcd_cluster_status\" \"{name}\" {{\ncluster = etcd_cluster.main\n{order}\n}}\n");
         let (outside, inside) = if within {
@@ -29,15 +29,17 @@ fn checks() -> String {
              error_message = \"It has: ${{join(\" \", {status}.problems)}}\"\n}}\n}}\n"
         )
     };
-    form("alone", "", true) + &form("ordered", AFTER, true) + &form("outside", AFTER, false)
+    form("alone", "", true) + &form("ordered", DEPENDS_ON_MEMBERS, true) + &form("outside", DEPENDS_ON_MEMBERS, false)
 }
 
-fn follows_changes(lab: &Lab, program: &str) -> Result<()> {
+fn assert_checks_follow_changes(lab: &Lab, program: &str) -> Result<()> {
     let terraform = Terraform::new(lab, program)?;
     let apply = |step: &str, configuration: &Configuration, wanted: &str| {
-        terraform.configure(&(configuration.render() + &checks()))?;
+        terraform.write_config_and_init(&(configuration.render() + &check_blocks_hcl()))?;
         let said = terraform.apply()?;
-        let state: Value = serde_json::from_str(&std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?)?;
+        let state: Value = serde_json::from_str(&std::fs::read_to_string(
+            terraform.work_dir().join("terraform.tfstate"),
+        )?)?;
         let results = state["check_results"].as_array().context("no results")?;
         let right = results.iter().filter(|one| one["status"] == wanted).count();
         ensure!(right == 3, "{program}, {step}: {results:#?}\n{said}");
@@ -47,35 +49,46 @@ fn follows_changes(lab: &Lab, program: &str) -> Result<()> {
         );
         Ok(())
     };
-    apply("founding", &Configuration::new(lab, &THREE[..2], CHOSEN)?, "pass")?;
-    let three = Configuration::new(lab, &THREE, CHOSEN)?;
+    apply(
+        "founding",
+        &Configuration::new(lab, &THREE_HOSTS[..2], TESTED_ETCD_VERSION)?,
+        "pass",
+    )?;
+    let three = Configuration::new(lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?;
     apply("growing", &three, "pass")?;
-    let three = three.member("config", "{ snapshot-count = 5000 }");
+    let three = three.with_member("config", "{ snapshot-count = 5000 }");
     apply("rolling", &three, "pass")?;
     // The plan sees a fault, and the apply repairs it.
-    on(lab, "b1", "systemctl stop etcd-main")?;
+    run_on(lab, "b1", "systemctl stop etcd-main")?;
     apply("repairing", &three, "pass")?;
     // The plan sees a healthy cluster, and the apply leaves a server without its member.
-    apply("a member is removed", &three.clone().members_on(&THREE[..2]), "fail")?;
+    apply(
+        "a member is removed",
+        &three.clone().members_on(&THREE_HOSTS[..2]),
+        "fail",
+    )?;
     apply("it returns", &three, "pass")?;
-    terraform.judge.accept("server-unreached");
+    terraform.checker.allow_degraded_on("server-unreached");
     lab.power_off("c1")?;
     apply("a server is down", &three, "fail")
 }
 
-fn with(program: &str) -> Result<()> {
+fn run_with_cli(program: &str) -> Result<()> {
     let name = format!("check{}{}", &program[..1], &program[program.len() - 2..]);
-    follows_changes(&Builder::standard(&prefix(&name)).only(&THREE).up()?, program)
+    assert_checks_follow_changes(
+        &LabSpec::standard(&lab_prefix(&name)).only_hosts(&THREE_HOSTS).start()?,
+        program,
+    )
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn checks_follow_the_apply_with_terraform() -> Result<()> {
-    VERSIONS.into_iter().try_for_each(with)
+    TERRAFORM_VERSIONS.into_iter().try_for_each(run_with_cli)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
 fn checks_follow_the_apply_with_opentofu() -> Result<()> {
-    with(OPENTOFU)
+    run_with_cli(OPENTOFU_VERSION)
 }

@@ -4,37 +4,38 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 use serde_json::Value;
 
-use crate::disasters::off_site::fill;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, on, to_lead};
-use crate::harness::serving::Serving;
-use crate::harness::store::{KEY, Store, with_key};
+use crate::disasters::off_site::fill_database;
+use crate::harness::background_server::BackgroundServer;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on};
+use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl};
 use crate::harness::terraform::Terraform;
-use crate::harness::unpacked;
-use crate::prefix;
+use crate::harness::unpacked_packages;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
-    let lab = Builder::standard(&prefix("metrics")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("metrics")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
-    let with = |metrics: &str| terraform.write("main.tf", &base.clone().member("metrics", metrics).render());
-    let serves = || ["127.0.0.1", "10.0.0.11"].map(|at| on(&lab, "a1", &format!("curl -sf {at}:2381/health")).is_ok());
-    terraform.configure(&base.render())?;
+    let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
+    let with = |metrics: &str| terraform.write_file("main.tf", &base.clone().with_member("metrics", metrics).render());
+    let serves =
+        || ["127.0.0.1", "10.0.0.11"].map(|at| run_on(&lab, "a1", &format!("curl -sf {at}:2381/health")).is_ok());
+    terraform.write_config_and_init(&base.render())?;
     with("{}")?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     assert_eq!(serves(), [true, false]);
-    on(&lab, "a1", "rm -r /var/lib/etcd-metrics; systemd-run nc -lk 9100")?;
+    run_on(&lab, "a1", "rm -r /var/lib/etcd-metrics; systemd-run nc -lk 9100")?;
     terraform.apply()?;
     let end = "$(date +%s -d \"$(openssl x509 -noout -enddate -in /etc/etcd/main/pki/peer.crt | cut -d = -f 2)\")";
-    on(
+    run_on(
         &lab,
         "a1",
         &format!("runuser -u nobody -- grep \"peer.}} {end}$\" /var/lib/etcd-metrics/main.member.prom"),
@@ -44,7 +45,7 @@ fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
         ("{ port = 9100 }", "nc (process"),
     ] {
         with(metrics)?;
-        let said = terraform.apply_fails()?;
+        let said = terraform.apply_expecting_failure()?;
         ensure!(said.contains(words) && serves() == [true, false], "{said}");
     }
     for (metrics, served) in [("{ listen = \"private\" }", [false, true]), ("null", [false, false])] {
@@ -52,11 +53,11 @@ fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
         terraform.apply()?;
         assert_eq!(serves(), served);
     }
-    on(&lab, "a1", "test ! -e /var/lib/etcd-metrics").map(drop)
+    run_on(&lab, "a1", "test ! -e /var/lib/etcd-metrics").map(drop)
 }
 
 /// A file of the example, with seconds in place of its minutes and hours.
-fn quick(name: &str) -> Result<String> {
+fn example_file_with_short_times(name: &str) -> Result<String> {
     let text = fs::read_to_string(format!("{}/examples/monitoring/{name}", env!("CARGO_MANIFEST_DIR")))?;
     let lines = text.lines().map(|line| {
         if line.starts_with("        for: ") {
@@ -79,8 +80,8 @@ fn quick(name: &str) -> Result<String> {
         }))
 }
 
-fn query(lab: &Lab, expression: &str) -> Result<Vec<Value>> {
-    let mut curl = lab.controller("curl");
+fn query_prometheus(lab: &Lab, expression: &str) -> Result<Vec<Value>> {
+    let mut curl = lab.controller_command("curl");
     curl.args([
         "-s",
         "127.0.0.1:9090/api/v1/query",
@@ -95,7 +96,7 @@ fn query(lab: &Lab, expression: &str) -> Result<Vec<Value>> {
 }
 
 /// Waits until exactly these alerts fire. Each is its name, and the server, peer, place or network that it is about.
-fn fire(lab: &Lab, wanted: &[&str]) -> Result<()> {
+fn wait_for_alerts(lab: &Lab, wanted: &[&str]) -> Result<()> {
     let name = |alert: &Value| {
         let label = |name: &str| alert["metric"][name].as_str();
         let words = [
@@ -112,7 +113,7 @@ fn fire(lab: &Lab, wanted: &[&str]) -> Result<()> {
             .replacen("Etcd", "", 1)
     };
     eventually(&format!("{wanted:?} fire"), || {
-        let alerts = query(lab, "ALERTS")?;
+        let alerts = query_prometheus(lab, "ALERTS")?;
         let firing: BTreeSet<String> = alerts.iter().map(name).collect();
         ensure!(firing.iter().eq(BTreeSet::from_iter(wanted)), "{firing:?} do");
         Ok(alerts.iter().all(|alert| alert["metric"]["alertstate"] == "firing"))
@@ -121,13 +122,16 @@ fn fire(lab: &Lab, wanted: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<Serving> {
-    terraform.write("etcd-members.rules.json", &terraform.output("members")?.to_string())?;
+fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<BackgroundServer> {
+    terraform.write_file(
+        "etcd-members.rules.json",
+        &terraform.output_value("members")?.to_string(),
+    )?;
     for name in ["prometheus.yml", "etcd.rules.yml"] {
-        terraform.write(name, &quick(name)?)?;
+        terraform.write_file(name, &example_file_with_short_times(name)?)?;
     }
-    let mut central = lab.controller(
-        &unpacked::folder("prometheus")?
+    let mut central = lab.controller_command(
+        &unpacked_packages::package_dir("prometheus")?
             .join("usr/bin/prometheus")
             .display()
             .to_string(),
@@ -137,21 +141,21 @@ fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<Serving> {
         "--storage.tsdb.path=data",
         "--web.enable-remote-write-receiver",
     ]);
-    let central = Serving::start(central.current_dir(terraform.work()))?;
-    let agent = quick("agent.yml")?.replace(
+    let central = BackgroundServer::start(central.current_dir(terraform.work_dir()))?;
+    let agent = example_file_with_short_times("agent.yml")?.replace(
         "https://prometheus.example.com",
         &format!("http://{}:9090", lab.controller_address()),
     );
-    let targets = terraform.output("targets")?;
+    let targets = terraform.output_value("targets")?;
     for host in lab.hosts() {
-        unpacked::install(lab, host, "prometheus")?;
+        unpacked_packages::install_package(lab, host, "prometheus")?;
         lab.write_file(host, "/root/agent.yml", agent.as_bytes())?;
         lab.write_file(
             host,
             "/root/etcd-targets.json",
             targets[lab.spec().site_of(host)?].to_string().as_bytes(),
         )?;
-        on(
+        run_on(
             lab,
             host,
             "systemd-run prometheus --enable-feature=agent --config.file=/root/agent.yml --storage.agent.path=/root/data
@@ -163,13 +167,20 @@ fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<Serving> {
     Ok(central)
 }
 
-fn form<'a>(lab: &'a Lab, configuration: Configuration) -> Result<(Terraform<'a>, Serving)> {
+fn bootstrap_with_prometheus<'a>(
+    lab: &'a Lab,
+    configuration: Configuration,
+) -> Result<(Terraform<'a>, BackgroundServer)> {
     let terraform = Terraform::new(lab, "1.11")?;
-    terraform.write(
+    terraform.write_file(
         "prometheus.tf",
         include_str!("../../../examples/monitoring/prometheus.tf"),
     )?;
-    terraform.configure(&configuration.member("metrics", "{ listen = \"private\" }").render())?;
+    terraform.write_config_and_init(
+        &configuration
+            .with_member("metrics", "{ listen = \"private\" }")
+            .render(),
+    )?;
     terraform.apply()?;
     let central = start_prometheus(lab, &terraform)?;
     Ok((terraform, central))
@@ -178,29 +189,31 @@ fn form<'a>(lab: &'a Lab, configuration: Configuration) -> Result<(Terraform<'a>
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
-    let lab = Builder::standard(&prefix("alerts")).only(&THREE).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
-    lab.slow_disk("c1", "/var/lib/etcd", 10_000)?;
-    let store = Store::start(&lab)?;
-    let configuration = Configuration::new(&lab, &THREE, CHOSEN)?.member(
+    let lab = LabSpec::standard(&lab_prefix("alerts"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    lab.set_all_link_delays(Delay::ms(25.0))?;
+    lab.mount_slow_disk("c1", "/var/lib/etcd", 10_000)?;
+    let store = S3Server::start(&lab)?;
+    let configuration = Configuration::new(&lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?.with_member(
         "snapshots",
         format!(
             "each.key == \"a1\" ? {} : null",
-            store.snapshots(&format!("{}, keep = 1", with_key(KEY)))
+            store.snapshots_hcl(&format!("{}, keep = 1", credentials_hcl(SECRET_ACCESS_KEY)))
         ),
     );
-    let _running = form(&lab, configuration)?;
+    let _running = bootstrap_with_prometheus(&lab, configuration)?;
     let fault = |wanted: &[&str], repair: &dyn Fn() -> Result<()>| {
-        fire(&lab, wanted)?;
+        wait_for_alerts(&lab, wanted)?;
         repair()?;
-        fire(&lab, &[])
+        wait_for_alerts(&lab, &[])
     };
-    let run = |host, script| on(&lab, host, script).map(drop);
+    let run = |host, script| run_on(&lab, host, script).map(drop);
     let often = "systemd-run --unit often sh -c 'while true; do systemctl start etcd-snapshot@main; sleep 15; done'";
     fault(&["NoSnapshot a1 bucket", "NoSnapshot a1 server"], &|| run("a1", often))?;
-    store.fault("denies")?;
+    store.set_fault("denies")?;
     fault(&["SnapshotOld a1 bucket", "SnapshotsMissed a1 bucket"], &|| {
-        store.fault("")
+        store.set_fault("")
     })?;
     run(
         "b1",
@@ -209,40 +222,42 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     fault(&["DiskFills b1"], &|| run("b1", "rm /srv/disk/file"))?;
     run("b1", "chmod 700 /var/lib/etcd-metrics")?;
     fault(&["NotWatched b1"], &|| run("b1", "chmod 755 /var/lib/etcd-metrics"))?;
-    THREE
+    THREE_HOSTS
         .iter()
         .rev()
         .cycle()
         .take(9)
-        .try_for_each(|host| to_lead(&lab, &THREE, host))?;
+        .try_for_each(|host| move_leader_to(&lab, &THREE_HOSTS, host))?;
     fault(&["ManyElections"], &|| Ok(()))?;
-    lab.wan("B", "C", Delay::ms(250.0))?;
+    lab.set_link_delay("B", "C", Delay::ms(250.0))?;
     fault(&["FarPeer b1 c1", "FarPeer c1 b1"], &|| {
-        lab.wan("B", "C", Delay::ms(25.0))
+        lab.set_link_delay("B", "C", Delay::ms(25.0))
     })?;
-    to_lead(&lab, &THREE, "a1")?;
-    lab.limit_disk("c1", "/var/lib/etcd", 3)?;
+    move_leader_to(&lab, &THREE_HOSTS, "a1")?;
+    lab.set_disk_write_limit("c1", "/var/lib/etcd", 3)?;
     eventually("the disk is slow", || {
-        ctl(&lab, "a1", "put key 1")?;
-        Ok(!query(&lab, "ALERTS{alertname='EtcdSlowDisk', alertstate='firing'}")?.is_empty())
+        run_etcdctl(&lab, "a1", "put key 1")?;
+        Ok(!query_prometheus(&lab, "ALERTS{alertname='EtcdSlowDisk', alertstate='firing'}")?.is_empty())
     })?;
-    fault(&["SlowDisk c1"], &|| lab.limit_disk("c1", "/var/lib/etcd", 10_000))?;
+    fault(&["SlowDisk c1"], &|| {
+        lab.set_disk_write_limit("c1", "/var/lib/etcd", 10_000)
+    })?;
 
-    let dashboard: Value = serde_json::from_str(&quick("dashboard.json")?)?;
+    let dashboard: Value = serde_json::from_str(&example_file_with_short_times("dashboard.json")?)?;
     for panel in dashboard["panels"].as_array().context("no panels")? {
         let expression = panel["targets"][0]["expr"].as_str().context("no query")?;
         eventually(expression, || {
-            Ok(!query(&lab, &expression.replace("$cluster", "main"))?.is_empty())
+            Ok(!query_prometheus(&lab, &expression.replace("$cluster", "main"))?.is_empty())
         })?;
     }
 
     // After a cut, etcd counts its whole length as one round trip. So this one is not repaired.
-    lab.cut("B", "C")?;
-    fire(&lab, &["PeerLost b1 c1", "PeerLost c1 b1"])?;
+    lab.cut_link("B", "C")?;
+    wait_for_alerts(&lab, &["PeerLost b1 c1", "PeerLost c1 b1"])?;
     // A network is lost with its agent.
     lab.power_off("c1")?;
     let lost = ["MemberDown c1", "PeerLost a1 c1"];
-    fire(
+    wait_for_alerts(
         &lab,
         &[
             &lost[..],
@@ -262,7 +277,7 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
         "SnapshotsMissed a1 bucket",
         "SnapshotsMissed a1 server",
     ];
-    fire(
+    wait_for_alerts(
         &lab,
         &[
             &lost[..],
@@ -276,29 +291,29 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn alerts_come_before_certificates_expire_and_before_the_quota() -> Result<()> {
-    let lab = Builder::standard(&prefix("early")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("early")).only_hosts(&["a1"]).start()?;
     let key = rcgen::KeyPair::generate()?;
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     authority.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(29);
-    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?
-        .cluster(
+    let configuration = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+        .with_cluster(
             "tls",
             format!(
                 "{{ peer_ca_certificate = {} }}",
-                quoted(&authority.self_signed(&key)?.pem())
+                hcl_string(&authority.self_signed(&key)?.pem())
             ),
         )
-        .member("peer_ca_private_key_wo", quoted(&key.serialize_pem()))
-        .member("config", "{ quota-backend-bytes = 40000000 }");
-    let (terraform, _central) = form(&lab, configuration)?;
-    fire(&lab, &["CertificateExpires a1"])?;
+        .with_member("peer_ca_private_key_wo", hcl_string(&key.serialize_pem()))
+        .with_member("config", "{ quota-backend-bytes = 40000000 }");
+    let (terraform, _central) = bootstrap_with_prometheus(&lab, configuration)?;
+    wait_for_alerts(&lab, &["CertificateExpires a1"])?;
     eventually("the database is nearly full", || {
-        fill(&lab, 1)?;
-        let status: Value = serde_json::from_str(&ctl(&lab, "a1", "endpoint status -w json")?)?;
+        fill_database(&lab, 1)?;
+        let status: Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "endpoint status -w json")?)?;
         Ok(status[0]["Status"]["dbSize"].as_u64() > Some(32_000_000))
     })?;
-    fire(&lab, &["CertificateExpires a1", "DatabaseNearlyFull a1"])?;
+    wait_for_alerts(&lab, &["CertificateExpires a1", "DatabaseNearlyFull a1"])?;
     terraform.destroy()?;
-    on(&lab, "a1", "test ! -e /var/lib/etcd-metrics").map(drop)
+    run_on(&lab, "a1", "test ! -e /var/lib/etcd-metrics").map(drop)
 }

@@ -1,19 +1,19 @@
 //! `etcd_restart` with `reboot = true`.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{leader, on, one_cluster};
-use crate::harness::scene::VERSION;
+use crate::harness::fixture::ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, leader_host, run_on};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
+use crate::lab_prefix;
 use crate::operations::actions::invoke;
-use crate::prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-fn action(name: &str, more: &str) -> String {
+fn restart_action_hcl(name: &str, more: &str) -> String {
     format!(
         "action \"etcd_restart\" \"{name}\" {{\nconfig {{\ncluster = etcd_cluster.main\nreboot = true\ntimeout = \"4m\"\n{more}\n}}\n}}\n"
     )
@@ -22,30 +22,34 @@ fn action(name: &str, more: &str) -> String {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn machines_reboot_one_at_a_time() -> Result<()> {
-    let lab = Builder::standard(&prefix("reboots")).only(&THREE).up()?;
+    let lab = LabSpec::standard(&lab_prefix("reboots"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let cluster = Configuration::new(&lab, &THREE, VERSION)?.render();
-    let cluster = cluster + &action("misspelt", "servers = [\"A1\"]");
-    terraform.converge(&(cluster + &action("plain", "") + &action("shared", "allow_shared_machines = true")))?;
+    let cluster = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render();
+    let cluster = cluster + &restart_action_hcl("misspelt", "servers = [\"A1\"]");
+    terraform.converge(
+        &(cluster + &restart_action_hcl("plain", "") + &restart_action_hcl("shared", "allow_shared_machines = true")),
+    )?;
     let boots = || {
-        THREE
-            .map(|host| on(&lab, host, "cat /proc/sys/kernel/random/boot_id"))
+        THREE_HOSTS
+            .map(|host| run_on(&lab, host, "cat /proc/sys/kernel/random/boot_id"))
             .into_iter()
             .collect::<Result<Vec<_>>>()
     };
-    let (before, led) = (boots()?, leader(&lab, &THREE)?);
+    let (before, led) = (boots()?, leader_host(&lab, &THREE_HOSTS)?);
 
-    let misspelt = terraform.coded("plan", &["-invoke=action.etcd_restart.misspelt"])?;
-    misspelt.refused("none", &["\"A1\"", "a1, b1, c1"])?;
+    let misspelt = terraform.run_with_codes("plan", &["-invoke=action.etcd_restart.misspelt"])?;
+    misspelt.expect_refusal("none", &["\"A1\"", "a1, b1, c1"])?;
 
-    on(&lab, "c1", "touch /etc/systemd/system/k3s.service")?;
-    let refused = terraform.coded("apply", &["-invoke=action.etcd_restart.plain"])?;
-    refused.refused("reboot-shared-machine", &["allow_shared_machines"])?;
+    run_on(&lab, "c1", "touch /etc/systemd/system/k3s.service")?;
+    let refused = terraform.run_with_codes("apply", &["-invoke=action.etcd_restart.plain"])?;
+    refused.expect_refusal("reboot-shared-machine", &["allow_shared_machines"])?;
     ensure!(boots()? == before, "a refusal comes before the first reboot");
 
-    let writer = Writer::start(&lab, &THREE)?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
     let said = invoke(&terraform, "etcd_restart.shared", &[])?;
-    writer.stop()?.nothing_lost()?;
+    writer.stop()?.assert_nothing_lost()?;
     ensure!(
         boots()?.iter().zip(&before).all(|(now, before)| now != before),
         "{said}"
@@ -56,5 +60,5 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
         "{said}"
     );
     ensure!(steps[5].contains(&format!("{led} is back")), "{said}");
-    one_cluster(&lab, &THREE).map(drop)
+    assert_one_cluster(&lab, &THREE_HOSTS).map(drop)
 }

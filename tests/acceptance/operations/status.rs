@@ -4,18 +4,20 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 use serde_json::Value;
 
-use crate::bootstrap::preflight::{far_and_poor, set_clock};
+use crate::bootstrap::preflight::{fake_clock, make_site_c_slow_and_lossy};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::{CHOSEN, WITH_ANY_SOURCE};
-use crate::harness::outside::{dialled, eventually, heard_from, leader, status};
+use crate::harness::etcd_version::{TESTED_ETCD_VERSION, VERSION_WITH_ANY_SOURCE};
+use crate::harness::observe::{
+    eventually, incoming_peer_addresses, leader_host, member_status, outgoing_peer_addresses,
+};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const DATA: &str = r#"
+const STATUS_HCL: &str = r#"
 data "etcd_cluster_status" "main" {
   cluster    = etcd_cluster.main
   timeout    = "6s"
@@ -43,37 +45,37 @@ fn link<'a>(status: &'a Value, from: &str, to: &str) -> Result<&'a Value> {
     found.with_context(|| format!("no link from {from} to {to}"))
 }
 
-fn problems(status: &Value) -> String {
+fn problem_lines(status: &Value) -> String {
     let problems = status["problems"].as_array().into_iter().flatten();
     problems.filter_map(Value::as_str).collect::<Vec<_>>().join("\n")
 }
 
 /// A formed cluster with the data source in its configuration.
-fn formed<'a>(lab: &'a Lab, etcd: &str, terraform: &str) -> Result<Terraform<'a>> {
+fn bootstrap_with_status<'a>(lab: &'a Lab, etcd: &str, terraform: &str) -> Result<Terraform<'a>> {
     let terraform = Terraform::new(lab, terraform)?;
     let configuration = Configuration::new(lab, &HOSTS, etcd)?;
-    terraform.configure(&(configuration.render() + DATA))?;
+    terraform.write_config_and_init(&(configuration.render() + STATUS_HCL))?;
     terraform.apply()?;
     Ok(terraform)
 }
 
 #[test]
 fn the_status_matches_outside_observations() -> Result<()> {
-    let mut lab = Builder::standard(&prefix("status")).only(&HOSTS).up()?;
-    lab.wan_everywhere(Delay::ms(20.0))?;
-    lab.egress("b1", Some([203, 0, 113, 29].into()))?;
-    let terraform = formed(&lab, WITH_ANY_SOURCE, "1.11")?;
+    let mut lab = LabSpec::standard(&lab_prefix("status")).only_hosts(&HOSTS).start()?;
+    lab.set_all_link_delays(Delay::ms(20.0))?;
+    lab.set_egress_address("b1", Some([203, 0, 113, 29].into()))?;
+    let terraform = bootstrap_with_status(&lab, VERSION_WITH_ANY_SOURCE, "1.11")?;
     let (seen, _) = read_status(&terraform)?;
-    ensure!(seen["healthy"] == true && problems(&seen).is_empty(), "{seen:#}");
+    ensure!(seen["healthy"] == true && problem_lines(&seen).is_empty(), "{seen:#}");
     assert_eq!(
         (&seen["voters"], &seen["quorum"], &seen["failures_tolerated"]),
         (&3.into(), &2.into(), &1.into())
     );
     assert_eq!(seen["expendable_networks"], serde_json::json!(["A", "B", "C"]));
-    assert_eq!(seen["leader"], leader(&lab, &HOSTS)?);
+    assert_eq!(seen["leader"], leader_host(&lab, &HOSTS)?);
     for host in HOSTS {
         let member = &seen["members"][host];
-        let outside = status(&lab, host)?;
+        let outside = member_status(&lab, host)?;
         assert_eq!(member["version"], outside.version);
         assert_eq!(member["member_id"], format!("{:x}", outside.member_id));
         assert_eq!(seen["cluster_id"], format!("{:x}", outside.cluster_id));
@@ -87,12 +89,14 @@ fn the_status_matches_outside_observations() -> Result<()> {
             let link = link(&seen, host, other)?;
             let address = link["address"].as_str().unwrap_or_default().parse()?;
             ensure!(
-                link["connected"] == true && link["reachable"] == true && dialled(&lab, host)?.contains(&address),
+                link["connected"] == true
+                    && link["reachable"] == true
+                    && outgoing_peer_addresses(&lab, host)?.contains(&address),
                 "{link:#}"
             );
             let source = link["source_address"].as_str().unwrap_or_default();
             ensure!(
-                heard_from(&lab, other)?.contains(&source.parse()?),
+                incoming_peer_addresses(&lab, other)?.contains(&source.parse()?),
                 "{other} does not hear {host} from {source}: {link:#}"
             );
             ensure!(host != "b1" || source == "203.0.113.29", "{link:#}");
@@ -106,7 +110,7 @@ fn the_status_matches_outside_observations() -> Result<()> {
         "{svg:?}"
     );
     ensure!(mermaid.is_some_and(|text| text.contains("(leader)")), "{mermaid:?}");
-    let state = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    let state = std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     let data = serde_json::from_str::<Value>(&state)?;
     let resources = data["resources"].as_array().context("no resources")?;
     let data = resources
@@ -127,9 +131,11 @@ fn the_status_matches_outside_observations() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn faults_after_the_bootstrap_are_reported() -> Result<()> {
-    let lab = Builder::standard(&prefix("status-broken")).only(&HOSTS).up()?;
-    lab.wan_everywhere(Delay::ms(10.0))?;
-    let terraform = formed(&lab, "3.5.30", "1.15")?;
+    let lab = LabSpec::standard(&lab_prefix("status-broken"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    lab.set_all_link_delays(Delay::ms(10.0))?;
+    let terraform = bootstrap_with_status(&lab, "3.5.30", "1.15")?;
 
     // One direction of one pair.
     lab.close_port("a1", "b1", 2380)?;
@@ -137,7 +143,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
         let (seen, _) = read_status(&terraform)?;
         let wanted = "a1 does not reach b1, which it dials at 203.0.113.21 port 2380";
         Ok(seen["healthy"] == false
-            && problems(&seen).contains(wanted)
+            && problem_lines(&seen).contains(wanted)
             && link(&seen, "b1", "a1")?["connected"] == true)
     })?;
     lab.open_ports("b1")?;
@@ -161,7 +167,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     let apart = seen["clock_difference_ms"].as_i64().unwrap_or_default();
     ensure!((18_000..=22_000).contains(&apart), "{seen:#}");
     ensure!(
-        problems(&seen).contains("the clocks of") && problems(&seen).contains("c1 differ by"),
+        problem_lines(&seen).contains("the clocks of") && problem_lines(&seen).contains("c1 differ by"),
         "{seen:#}"
     );
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
@@ -170,7 +176,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
     let (seen, _) = read_status(&terraform)?;
     ensure!(
-        problems(&seen).contains("c1: etcd is not running (the service is inactive)"),
+        problem_lines(&seen).contains("c1: etcd is not running (the service is inactive)"),
         "{seen:#}"
     );
     let codes = seen["problem_codes"].as_array();
@@ -184,7 +190,10 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
         (&seen["has_quorum"], &seen["failures_tolerated"]),
         (&true.into(), &0.into())
     );
-    ensure!(problems(&seen).contains("c1: its server can't be reached"), "{seen:#}");
+    ensure!(
+        problem_lines(&seen).contains("c1: its server can't be reached"),
+        "{seen:#}"
+    );
     lab.power_off("b1")?;
     eventually("the lost quorum shows", || {
         let (seen, _) = read_status(&terraform)?;
@@ -192,10 +201,10 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
         Ok(seen["has_quorum"].is_null() && seen["members"]["a1"]["version"] == "3.5.30")
     })?;
     let (seen, took) = read_status(&terraform)?;
-    eprintln!("{}\n({took:?})", problems(&seen));
+    eprintln!("{}\n({took:?})", problem_lines(&seen));
     ensure!(took < longest, "it took {took:?} of {longest:?}");
     ensure!(
-        problems(&seen)
+        problem_lines(&seen)
             .starts_with("it is unknown whether there is a quorum. 0 of 3 voting members are known to be healthy"),
         "{seen:#}"
     );
@@ -205,32 +214,34 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
-    let lab = Builder::standard(&prefix("status-poor")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("status-poor"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let data = "/var/lib/etcd";
-    lab.slow_disk("c1", data, 100_000)?;
+    lab.mount_slow_disk("c1", data, 100_000)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let good = Configuration::new(&lab, &HOSTS, CHOSEN)?;
-    terraform.configure(&(good.render() + DATA))?;
+    let good = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?;
+    terraform.write_config_and_init(&(good.render() + STATUS_HCL))?;
     terraform.apply()?;
     let (seen, _) = read_status(&terraform)?;
-    ensure!(seen["healthy"] == true, "{}", problems(&seen));
+    ensure!(seen["healthy"] == true, "{}", problem_lines(&seen));
     let fsync = |seen: &Value| seen["members"]["c1"]["wal_fsync_ms"].as_f64();
     ensure!(fsync(&seen).is_some_and(|ms| ms > 0.0), "{:#}", seen["members"]);
 
     // A disk: the status has it while there are writes, and the change of the member that comes next.
-    lab.limit_disk("c1", data, 20)?;
+    lab.set_disk_write_limit("c1", data, 20)?;
     let writer = Writer::start(&lab, &["a1"])?;
     eventually("the slow disk shows", || {
         let (seen, _) = read_status(&terraform)?;
-        Ok(problems(&seen).contains("c1: its disk takes ") && fsync(&seen).is_some_and(|ms| ms > 100.0))
+        Ok(problem_lines(&seen).contains("c1: its disk takes ") && fsync(&seen).is_some_and(|ms| ms > 100.0))
     })?;
     // A clock as well.
-    set_clock(&lab, "c1", "20 seconds")?;
+    fake_clock(&lab, "c1", "20 seconds")?;
     let change = |snapshot_count: &str| -> Result<String> {
         let other = good
             .clone()
-            .member("config", format!("{{ \"snapshot-count\" = \"{snapshot_count}\" }}"));
-        terraform.write("main.tf", &(other.render() + DATA))?;
+            .with_member("config", format!("{{ \"snapshot-count\" = \"{snapshot_count}\" }}"));
+        terraform.write_file("main.tf", &(other.render() + STATUS_HCL))?;
         // Terraform breaks lines.
         Ok(terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" "))
     };
@@ -242,34 +253,34 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
         "{said}"
     );
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
-    lab.limit_disk("c1", data, 100_000)?;
+    lab.set_disk_write_limit("c1", data, 100_000)?;
     eventually("a quick disk shows", || {
         let (seen, _) = read_status(&terraform)?;
-        Ok(!problems(&seen).contains("its disk takes"))
+        Ok(!problem_lines(&seen).contains("its disk takes"))
     })?;
 
     // A line that is long and poor.
-    far_and_poor(&lab)?;
+    make_site_c_slow_and_lossy(&lab)?;
     // The counters include earlier traffic, so new connections show the loss sooner.
     lab.exec("c1", "systemctl restart etcd-main")?.ok()?;
     let mut last = Value::Null;
     eventually("the poor line shows", || {
         last = read_status(&terraform)?.0;
-        let said = problems(&last);
+        let said = problem_lines(&last);
         Ok(said.contains("That is too long for an election timeout of 1000 ms")
             && said.contains("% of the packets from "))
     })
     .with_context(|| format!("{:#}\n{:#}", last["problems"], last["links"]))?;
-    eprintln!("{}", problems(&last));
+    eprintln!("{}", problem_lines(&last));
     let said = change("30000")?;
     ensure!(
         said.contains("Server c1 has a round trip of 2")
             && said.contains("That is too long for an election timeout of 1000 ms"),
         "{said}"
     );
-    lab.wan("A", "C", Delay::ms(0.0))?;
-    lab.wan("B", "C", Delay::ms(0.0))?;
-    writer.stop()?.nothing_lost()?;
+    lab.set_link_delay("A", "C", Delay::ms(0.0))?;
+    lab.set_link_delay("B", "C", Delay::ms(0.0))?;
+    writer.stop()?.assert_nothing_lost()?;
 
     // A port that another process took while the member did not run.
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
@@ -283,12 +294,12 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
         Ok(!lab.exec("c1", "ss -Hltn 'sport = :2380'")?.stdout.is_empty())
     })?;
     let (seen, _) = read_status(&terraform)?;
-    let said = problems(&seen);
+    let said = problem_lines(&seen);
     ensure!(
         said.contains("c1: etcd's port 2380 is in use by nc (process "),
         "{said}"
     );
-    let said = terraform.apply_fails()?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(said.contains("2380") && said.contains("nc (process "), "{said}");
     lab.exec("c1", "pkill -x nc")?;
     taker.wait()?;
@@ -301,9 +312,11 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()> {
     // etcd 3.4 compares the address of a peer with its certificate, and has no certificate without addresses.
-    let lab = Builder::standard(&prefix("status-egress")).only(&HOSTS).up()?;
-    let terraform = formed(&lab, "3.4.23", "1.15")?;
-    Lab::attach(&prefix("status-egress"))?.egress("b1", Some([203, 0, 113, 29].into()))?;
+    let lab = LabSpec::standard(&lab_prefix("status-egress"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    let terraform = bootstrap_with_status(&lab, "3.4.23", "1.15")?;
+    Lab::attach(&lab_prefix("status-egress"))?.set_egress_address("b1", Some([203, 0, 113, 29].into()))?;
     // Existing connections are unaffected, so force new ones.
     lab.exec("b1", "systemctl restart etcd-main")?.ok()?;
     eventually("the rejections show", || {
@@ -312,10 +325,10 @@ fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()>
             .as_array()
             .cloned()
             .unwrap_or_default();
-        Ok(problems(&seen).contains("b1 does not reach a1")
+        Ok(problem_lines(&seen).contains("b1 does not reach a1")
             && rejected.iter().any(|one| one["address"] == "203.0.113.29"))
     })?;
     let (seen, _) = read_status(&terraform)?;
-    eprintln!("{}\n{:#}", problems(&seen), seen["members"]["a1"]["rejected"]);
+    eprintln!("{}\n{:#}", problem_lines(&seen), seen["members"]["a1"]["rejected"]);
     Ok(())
 }

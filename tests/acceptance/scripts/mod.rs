@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::USUAL;
+use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 pub(crate) mod flows;
 
@@ -192,12 +192,14 @@ fn every_variable_is_set(folder: &Path) -> Result<()> {
 
 #[test]
 fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
-    let lab = Builder::standard(&prefix("scripts")).only(&["a1", "b1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("scripts"))
+        .only_hosts(&["a1", "b1"])
+        .start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
-    let one = Configuration::new(&lab, &["a1"], USUAL)?;
-    let two = Configuration::new(&lab, &["a1", "b1"], USUAL)?;
-    let changed = two.clone().member("config", "{ \"snapshot-count\" = \"5000\" }");
-    terraform.configure(&one.render())?;
+    let one = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
+    let two = Configuration::new(&lab, &["a1", "b1"], DEFAULT_ETCD_VERSION)?;
+    let changed = two.clone().with_member("config", "{ \"snapshot-count\" = \"5000\" }");
+    terraform.write_config_and_init(&one.render())?;
     let steps = [
         ("1-found", Some(&one)),
         ("2-join", Some(&two)),
@@ -215,7 +217,7 @@ fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
         terraform.set_environment("ACCEPTANCE_SCRIPTS", &folder.display().to_string());
         match configuration {
             Some(configuration) => {
-                terraform.write("main.tf", &configuration.render())?;
+                terraform.write_file("main.tf", &configuration.render())?;
                 terraform.apply()?;
             }
             None => drop(terraform.destroy()?),

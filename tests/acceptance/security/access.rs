@@ -1,24 +1,24 @@
 //! Access control: roles, users, and everything else that the provider does while it is on, with a client that is a user.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use terraform_provider_etcd::etcd::certificates::{Ca, LeafRequest, PrivateKeyPem};
 use time::OffsetDateTime;
 
-use crate::bootstrap::rebootstrap::by_another_alias;
+use crate::bootstrap::rebootstrap::move_to_provider_alias;
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::extent::Extent;
-use crate::harness::outside::{ctl, eventually, leftovers, member_list, started};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::extent::TestExtent;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{eventually, leftovers, member_list, member_start_times, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Roles, users, access control, and a look at the cluster.
-pub(crate) const ACCESS: &str = r#"
+pub(crate) const ACCESS_CONTROL_HCL: &str = r#"
 resource "etcd_role" "writer" {
   cluster     = etcd_cluster.main
   name        = "writer"
@@ -50,7 +50,7 @@ output "problems" { value = data.etcd_cluster_status.main.problems }
 "#;
 
 /// A certificate with the common name `writer`, for clients on these hosts.
-pub(crate) fn equip(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
+pub(crate) fn install_writer_certificate(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
     let cluster = terraform.attributes("etcd_cluster.main")?;
     let authority = &cluster["certificate_authorities"]["client"];
     let text = |name: &str| authority[name].as_str().map(str::to_owned).context("no authority");
@@ -70,7 +70,13 @@ pub(crate) fn equip(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Res
 }
 
 /// `etcdctl` on the host with a certificate that lies there, and what it says.
-fn as_client(lab: &Lab, host: &str, version: &str, pair: &str, arguments: &str) -> Result<(bool, String)> {
+fn etcdctl_with_certificate(
+    lab: &Lab,
+    host: &str,
+    version: &str,
+    pair: &str,
+    arguments: &str,
+) -> Result<(bool, String)> {
     let script = format!(
         "ETCDCTL_API=3 /opt/etcd/{version}/etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 \
          --cacert=/etc/etcd/main/pki/client-ca.crt --cert={pair}.crt --key={pair}.key {arguments}"
@@ -79,20 +85,25 @@ fn as_client(lab: &Lab, host: &str, version: &str, pair: &str, arguments: &str) 
     Ok((said.success(), said.stdout + &said.stderr))
 }
 
-/// Wants access control to be on, with the roles of [`ACCESS`] and their users, and the cluster to be well.
-pub(crate) fn is_on(lab: &Lab, terraform: &Terraform<'_>, host: &str, version: &str) -> Result<()> {
+/// Wants access control to be on, with the roles of [`ACCESS_CONTROL_HCL`] and their users, and the cluster to be well.
+pub(crate) fn assert_access_control_works(
+    lab: &Lab,
+    terraform: &Terraform<'_>,
+    host: &str,
+    version: &str,
+) -> Result<()> {
     let (client, own) = ("/etc/plain-client/client", "/etc/etcd/main/pki/server");
-    ensure!(as_client(lab, host, version, client, "put written/x 1")?.0);
-    denied(&as_client(lab, host, version, client, "put motd bye")?)?;
-    denied(&as_client(lab, host, version, own, "get written/x")?)?;
-    let guest = as_client(lab, host, version, own, "--user 'guest:correct horse' put written/x 2")?;
+    ensure!(etcdctl_with_certificate(lab, host, version, client, "put written/x 1")?.0);
+    assert_permission_denied(&etcdctl_with_certificate(lab, host, version, client, "put motd bye")?)?;
+    assert_permission_denied(&etcdctl_with_certificate(lab, host, version, own, "get written/x")?)?;
+    let guest = etcdctl_with_certificate(lab, host, version, own, "--user 'guest:correct horse' put written/x 2")?;
     ensure!(guest.0, "{guest:?}");
     let outputs = terraform.state()?["values"]["outputs"].take();
     ensure!(outputs["healthy"]["value"] == true, "{outputs:#}");
     Ok(())
 }
 
-fn denied(said: &(bool, String)) -> Result<()> {
+fn assert_permission_denied(said: &(bool, String)) -> Result<()> {
     ensure!(!said.0 && said.1.contains("permission denied"), "not denied: {said:?}");
     Ok(())
 }
@@ -100,76 +111,78 @@ fn denied(said: &(bool, String)) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_5() -> Result<()> {
-    everything_goes_on("access-35", "3.5.30")
+    check_operations_with_access_control("access-35", "3.5.30")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_6() -> Result<()> {
-    everything_goes_on("access-36", "3.6.16")
+    check_operations_with_access_control("access-36", "3.6.16")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_4() -> Result<()> {
-    everything_goes_on("access-34", "3.4.23")
+    check_operations_with_access_control("access-34", "3.4.23")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
-    everything_goes_on("access-37", "3.7.3")
+    check_operations_with_access_control("access-37", "3.7.3")
 }
 
-fn everything_goes_on(name: &str, version: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).up()?;
-    let mut scene = Scene::bootstrap_with_version(&lab, &THREE, version)?;
+fn check_operations_with_access_control(name: &str, version: &str) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).start()?;
+    let mut scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
     let of = |hosts: &[&str]| Configuration::new(&lab, hosts, version);
-    let apply = |scene: &Scene<'_>, configuration: &Configuration, what: &str| -> Result<()> {
-        scene.terraform.write("main.tf", &(configuration.render() + ACCESS))?;
+    let apply = |scene: &ClusterFixture<'_>, configuration: &Configuration, what: &str| -> Result<()> {
+        scene
+            .terraform
+            .write_file("main.tf", &(configuration.render() + ACCESS_CONTROL_HCL))?;
         let began = std::time::Instant::now();
         scene.terraform.apply().with_context(|| what.to_owned())?;
         eprintln!(
             "{what}, with access control on, etcd {version}: applied in {:.1?}",
             began.elapsed()
         );
-        scene.is_whole().with_context(|| what.to_owned())
+        scene.assert_healthy().with_context(|| what.to_owned())
     };
-    equip(&lab, &scene.terraform, &["a1", "a2", "b1", "b2", "c1"])?;
-    ctl(&lab, "a1", "put motd hello")?;
-    ctl(&lab, "a1", "put secret 42")?;
-    apply(&scene, &of(&THREE)?, "roles, users and access control")?;
+    install_writer_certificate(&lab, &scene.terraform, &["a1", "a2", "b1", "b2", "c1"])?;
+    run_etcdctl(&lab, "a1", "put motd hello")?;
+    run_etcdctl(&lab, "a1", "put secret 42")?;
+    apply(&scene, &of(&THREE_HOSTS)?, "roles, users and access control")?;
 
     // The permissions are enforced.
     let (client, own) = ("/etc/plain-client/client", "/etc/etcd/main/pki/server");
-    let writer_says = |arguments: &str| as_client(&lab, "b1", version, client, arguments);
+    let writer_says = |arguments: &str| etcdctl_with_certificate(&lab, "b1", version, client, arguments);
     ensure!(writer_says("get motd")?.1.contains("hello"));
     ensure!(writer_says("put written/x 1")?.0);
-    denied(&writer_says("put motd bye")?)?;
-    denied(&writer_says("get secret")?)?;
-    denied(&writer_says("user list")?)?;
-    denied(&as_client(&lab, "b1", version, own, "get secret")?)?;
-    let guest = as_client(&lab, "b1", version, own, "--user 'guest:correct horse' get motd")?;
+    assert_permission_denied(&writer_says("put motd bye")?)?;
+    assert_permission_denied(&writer_says("get secret")?)?;
+    assert_permission_denied(&writer_says("user list")?)?;
+    assert_permission_denied(&etcdctl_with_certificate(&lab, "b1", version, own, "get secret")?)?;
+    let guest = etcdctl_with_certificate(&lab, "b1", version, own, "--user 'guest:correct horse' get motd")?;
     ensure!(guest.1.contains("hello"), "{guest:?}");
     let key = lab
         .exec("b1", "stat -c '%U %a' /etc/etcd/main/pki/operator.key")?
         .ok()?;
     ensure!(key.trim() == "root 600", "{key}");
-    let state = std::fs::read_to_string(scene.terraform.work().join("terraform.tfstate"))?;
+    let state = std::fs::read_to_string(scene.terraform.work_dir().join("terraform.tfstate"))?;
     ensure!(!state.contains("correct horse"), "the password is in the state");
 
     // Manual changes show as drift and are repaired. Users that others made stay.
-    ctl(&lab, "a1", "role grant-permission writer read secret")?;
-    ctl(&lab, "a1", "user revoke-role writer writer")?;
-    ctl(&lab, "a1", "user add theirs --no-password")?;
-    ensure!(scene.terraform.nothing_to_do().is_err(), "drift is not shown");
-    apply(&scene, &of(&THREE)?, "drift")?;
-    denied(&writer_says("get secret")?)?;
+    run_etcdctl(&lab, "a1", "role grant-permission writer read secret")?;
+    run_etcdctl(&lab, "a1", "user revoke-role writer writer")?;
+    run_etcdctl(&lab, "a1", "user add theirs --no-password")?;
+    ensure!(scene.terraform.assert_empty_plan().is_err(), "drift is not shown");
+    apply(&scene, &of(&THREE_HOSTS)?, "drift")?;
+    assert_permission_denied(&writer_says("get secret")?)?;
     ensure!(writer_says("put written/x 2")?.0);
-    ensure!(ctl(&lab, "a1", "user list")?.contains("theirs"));
+    ensure!(run_etcdctl(&lab, "a1", "user list")?.contains("theirs"));
 
     // Lost from the state, and brought back.
-    let servers: Vec<String> = THREE
+    let servers: Vec<String> = THREE_HOSTS
         .iter()
         .map(|host| {
             let address = lab.private_address(host)?;
@@ -195,53 +208,59 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
             .ok()
             .with_context(|| resource.to_owned())?;
     }
-    scene.terraform.nothing_to_do().context("after the import")?;
+    scene.terraform.assert_empty_plan().context("after the import")?;
 
     // Everything else, while the client that is a user writes.
-    let writer = Writer::start(&lab, &THREE)?;
-    writer.through("a2");
-    scene.hosts = vec!["a1", "a2", "b1", "c1"];
-    apply(&scene, &of(&scene.hosts)?, "3 to 4")?;
-    writer.without("a1");
-    scene.hosts = vec!["a2", "b1", "c1"];
-    apply(&scene, &of(&scene.hosts)?, "4 to 3")?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
+    writer.add_host("a2");
+    scene.member_hosts = vec!["a1", "a2", "b1", "c1"];
+    apply(&scene, &of(&scene.member_hosts)?, "3 to 4")?;
+    writer.remove_host("a1");
+    scene.member_hosts = vec!["a2", "b1", "c1"];
+    apply(&scene, &of(&scene.member_hosts)?, "4 to 3")?;
     let option =
-        |hosts: &[&str]| Ok::<_, anyhow::Error>(of(hosts)?.member("config", "{ \"snapshot-count\" = \"20000\" }"));
-    let before = started(&lab, &scene.hosts)?;
-    apply(&scene, &option(&scene.hosts)?, "another option")?;
-    for (host, time) in started(&lab, &scene.hosts)? {
+        |hosts: &[&str]| Ok::<_, anyhow::Error>(of(hosts)?.with_member("config", "{ \"snapshot-count\" = \"20000\" }"));
+    let before = member_start_times(&lab, &scene.member_hosts)?;
+    apply(&scene, &option(&scene.member_hosts)?, "another option")?;
+    for (host, time) in member_start_times(&lab, &scene.member_hosts)? {
         ensure!(before[&host] != time, "{host} was not restarted");
     }
     lab.power_off("b1")?;
-    writer.without("b1");
-    writer.through("b2");
-    scene.hosts = vec!["a2", "b2", "c1"];
-    apply(&scene, &option(&scene.hosts)?, "a dead server replaced")?;
+    writer.remove_host("b1");
+    writer.add_host("b2");
+    scene.member_hosts = vec!["a2", "b2", "c1"];
+    apply(&scene, &option(&scene.member_hosts)?, "a dead server replaced")?;
     ensure!(member_list(&lab, "a2")?.len() == 3);
     let outputs = scene.terraform.state()?["values"]["outputs"].take();
     ensure!(outputs["healthy"]["value"] == true, "{outputs:#}");
     let written = writer.stop()?;
     eprintln!("all of it, etcd {version}: {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
 
     // Authorities replaced: the client that is a user needs another certificate from then on, and root's is renewed.
     for step in ["both are trusted", "the new ones issue", "the old ones are gone"] {
-        let rotated = option(&scene.hosts)?.cluster("tls", "{ ca_rotation = \"once\" }");
-        scene.terraform.write("main.tf", &(rotated.render() + ACCESS))?;
+        let rotated = option(&scene.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
+        scene
+            .terraform
+            .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL))?;
         scene.terraform.apply().with_context(|| step.to_owned())?;
     }
-    eventually("the cluster is whole", || Ok(scene.is_whole().is_ok()))?;
+    eventually("the cluster is whole", || Ok(scene.assert_healthy().is_ok()))?;
 
     // A configuration can't lock root out.
     let root = "resource \"etcd_user\" \"root\" {\n  cluster = etcd_cluster.main\n  name = \"root\"\n  roles = []\n}\n";
-    let rotated = option(&scene.hosts)?.cluster("tls", "{ ca_rotation = \"once\" }");
-    scene.terraform.write("main.tf", &(rotated.render() + ACCESS + root))?;
-    let refused = scene.terraform.apply_fails()?;
+    let rotated = option(&scene.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
+    scene
+        .terraform
+        .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL + root))?;
+    let refused = scene.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("no user could administer the cluster"), "{refused}");
-    scene.terraform.write("main.tf", &(rotated.render() + ACCESS))?;
+    scene
+        .terraform
+        .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL))?;
 
     scene.terraform.destroy()?;
-    for host in &scene.hosts {
+    for host in &scene.member_hosts {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
@@ -252,9 +271,11 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
 /// finds there already have a key in etcd, which is deleted with them.
 #[test]
 fn many_roles_and_users_change_at_once() -> Result<()> {
-    let lab = Builder::standard(&prefix("access-many")).only(&["a1"]).up()?;
-    let scene = Scene::bootstrap(&lab, &["a1"])?;
-    let base = Configuration::new(&lab, &["a1"], VERSION)?.render();
+    let lab = LabSpec::standard(&lab_prefix("access-many"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let base = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
     let many = r#"
 resource "etcd_role" "many" {
   count       = 20
@@ -272,19 +293,19 @@ resource "etcd_user" "many" {
 "#;
     let auth =
         "resource \"etcd_auth\" \"main\" {\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n";
-    scene.terraform.write("main.tf", &format!("{base}{auth}"))?;
+    scene.terraform.write_file("main.tf", &format!("{base}{auth}"))?;
     scene.terraform.apply()?;
-    scene.terraform.write("main.tf", &format!("{base}{auth}{many}"))?;
+    scene.terraform.write_file("main.tf", &format!("{base}{auth}{many}"))?;
     scene.terraform.apply()?;
     scene
         .terraform
         .run(&["state", "rm", "etcd_role.many", "etcd_user.many"])?
         .ok()?;
     scene.terraform.apply()?;
-    scene.terraform.write("main.tf", &base)?;
+    scene.terraform.write_file("main.tf", &base)?;
     scene.terraform.apply()?;
     for kind in ["user", "role"] {
-        let left = ctl(&lab, "a1", &format!("{kind} list"))?;
+        let left = run_etcdctl(&lab, "a1", &format!("{kind} list"))?;
         ensure!(left.trim() == "root", "{kind}s are left: {left}");
     }
     Ok(())
@@ -293,28 +314,29 @@ resource "etcd_user" "many" {
 /// In between, clients have no other rights than before and after.
 #[test]
 fn roles_and_access_control_are_replaced() -> Result<()> {
-    are_replaced("access-replaced", Extent::Core)
+    check_access_control_replacement("access-replaced", TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
-    are_replaced("access-whole", Extent::Full)
+    check_access_control_replacement("access-whole", TestExtent::Full)
 }
 
-fn are_replaced(name: &str, extent: Extent) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).only(&["a1"]).up()?;
-    let scene = Scene::bootstrap(&lab, &["a1"])?;
-    equip(&lab, &scene.terraform, &["a1"])?;
-    ctl(&lab, "a1", "put motd hello")?;
-    let access = ACCESS.split("data \"").next().unwrap_or_default();
-    let text = Configuration::new(&lab, &["a1"], VERSION)?.render() + access;
-    scene.terraform.write("main.tf", &text)?;
+fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&["a1"]).start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    install_writer_certificate(&lab, &scene.terraform, &["a1"])?;
+    run_etcdctl(&lab, "a1", "put motd hello")?;
+    let access = ACCESS_CONTROL_HCL.split("data \"").next().unwrap_or_default();
+    let text = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render() + access;
+    scene.terraform.write_file("main.tf", &text)?;
     scene.terraform.apply()?;
     let rights = || -> Result<()> {
-        let says = |arguments| as_client(&lab, "a1", VERSION, "/etc/plain-client/client", arguments);
+        let says =
+            |arguments| etcdctl_with_certificate(&lab, "a1", ETCD_VERSION, "/etc/plain-client/client", arguments);
         ensure!(says("put written/x 1")?.0, "the user has lost its role");
-        denied(&says("put motd bye")?)?;
+        assert_permission_denied(&says("put motd bye")?)?;
         let off = "journalctl -u etcd-main -o cat | grep -c 'disabled authentication'";
         let off = lab.exec("a1", off)?.stdout;
         ensure!(off.trim() == "0", "access control was off {off} times");
@@ -322,7 +344,7 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
     };
     rights()?;
     // Each change of users, roles or access control counts it up.
-    let revision = || ctl(&lab, "a1", "auth status");
+    let revision = || run_etcdctl(&lab, "a1", "auth status");
     let before = revision()?;
     for replaced in ["etcd_role.writer", "etcd_auth.main", "etcd_user.writer"] {
         for &tainted in extent.pick(&[false][..], &[false, true][..]) {
@@ -336,7 +358,7 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
             ensure!(said.contains("1 added, 0 changed, 1 destroyed"), "{said}");
             rights().with_context(|| replaced.to_owned())?;
             ensure!(revision()? == before, "{replaced}: something was changed in between");
-            scene.terraform.nothing_to_do()?;
+            scene.terraform.assert_empty_plan()?;
         }
     }
     scene
@@ -344,13 +366,19 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
         .run(&["apply", "-auto-approve", "-replace=etcd_user.guest"])?
         .ok()?;
     let own = "/etc/etcd/main/pki/server";
-    let guest = as_client(&lab, "a1", VERSION, own, "--user 'guest:correct horse' put written/x 2")?;
+    let guest = etcdctl_with_certificate(
+        &lab,
+        "a1",
+        ETCD_VERSION,
+        own,
+        "--user 'guest:correct horse' put written/x 2",
+    )?;
     ensure!(guest.0, "{guest:?}");
 
     // With other permissions at the same time.
     let fewer = text.replace(", { access = \"read\", key = \"motd\" }", "");
     ensure!(fewer != text);
-    scene.terraform.write("main.tf", &fewer)?;
+    scene.terraform.write_file("main.tf", &fewer)?;
     let replace = [
         "apply",
         "-auto-approve",
@@ -360,9 +388,9 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
     ];
     scene.terraform.run(&replace)?.ok()?;
     rights()?;
-    let role = ctl(&lab, "a1", "role get writer")?;
+    let role = run_etcdctl(&lab, "a1", "role get writer")?;
     ensure!(role.contains("written/") && !role.contains("motd"), "{role}");
-    scene.terraform.write("main.tf", &text)?;
+    scene.terraform.write_file("main.tf", &text)?;
     scene.terraform.apply()?;
 
     // Their blocks get other names: refused without `moved`, and nothing to do with it.
@@ -377,23 +405,23 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
             .replace(&format!("etcd_{kind}.{name}"), &format!("etcd_{kind}.other"));
         moved += &format!("moved {{\n  from = etcd_{kind}.{name}\n  to   = etcd_{kind}.other\n}}\n");
     }
-    scene.terraform.write("main.tf", &renamed)?;
-    let refused = scene.terraform.apply_fails()?;
+    scene.terraform.write_file("main.tf", &renamed)?;
+    let refused = scene.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("from = etcd_role.<old>"), "{refused}");
     let only_auth = text.replace("\"etcd_auth\" \"main\"", "\"etcd_auth\" \"other\"");
-    let aliased = by_another_alias(&only_auth, &["\"etcd_auth\" \"other\" {"])?;
+    let aliased = move_to_provider_alias(&only_auth, &["\"etcd_auth\" \"other\" {"])?;
     for text in [only_auth, aliased] {
-        scene.terraform.write("main.tf", &text)?;
-        let refused = scene.terraform.apply_fails()?;
+        scene.terraform.write_file("main.tf", &text)?;
+        let refused = scene.terraform.apply_expecting_failure()?;
         ensure!(refused.contains("from = etcd_auth.<old>"), "{refused}");
     }
     rights()?;
-    if extent == Extent::Core {
+    if extent == TestExtent::Core {
         return Ok(());
     }
 
     // An apply with `create_before_destroy` was cut off: the state has the old object, and not yet the new one.
-    let file = scene.terraform.work().join("terraform.tfstate");
+    let file = scene.terraform.work_dir().join("terraform.tfstate");
     let mut state: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;
     for resource in state["resources"].as_array_mut().context("no resources")? {
         if resource["type"] == "etcd_auth" {
@@ -401,17 +429,17 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
         }
     }
     std::fs::write(&file, state.to_string())?;
-    scene.terraform.write("main.tf", &text)?;
-    let refused = scene.terraform.apply_fails()?;
+    scene.terraform.write_file("main.tf", &text)?;
+    let refused = scene.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("run `terraform state rm`"), "{refused}");
     scene.terraform.run(&["state", "rm", "etcd_auth.main"])?.ok()?;
     scene.terraform.apply()?;
-    scene.terraform.nothing_to_do()?;
+    scene.terraform.assert_empty_plan()?;
     rights()?;
 
-    scene.terraform.write("main.tf", &(renamed + &moved))?;
+    scene.terraform.write_file("main.tf", &(renamed + &moved))?;
     scene.terraform.apply()?;
-    scene.terraform.nothing_to_do()?;
+    scene.terraform.assert_empty_plan()?;
     rights()?;
 
     // Terraform makes a normal plan first, in which they are created again.
@@ -430,14 +458,16 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
 /// leaves others, which are short-lived.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
-    let version = CHOSEN;
-    let lab = Builder::standard(&prefix("access-ended")).only(&THREE).up()?;
-    let scene = Scene::bootstrap_with_version(&lab, &THREE, version)?;
+fn an_apply_renews_roots_expired_certificates() -> Result<()> {
+    let version = TESTED_ETCD_VERSION;
+    let lab = LabSpec::standard(&lab_prefix("access-ended"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
     // Without the look at the cluster, which is a change of its own.
-    let access = ACCESS.split("data \"").next().unwrap_or_default();
-    let configuration = Configuration::new(&lab, &THREE, version)?.render() + access;
-    scene.terraform.write("main.tf", &configuration)?;
+    let access = ACCESS_CONTROL_HCL.split("data \"").next().unwrap_or_default();
+    let configuration = Configuration::new(&lab, &THREE_HOSTS, version)?.render() + access;
+    scene.terraform.write_file("main.tf", &configuration)?;
     scene.terraform.apply()?;
     let cluster = scene.terraform.attributes("etcd_cluster.main")?;
     let authority = &cluster["certificate_authorities"]["client"];
@@ -445,15 +475,15 @@ fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
     let ca = Ca::from_pem(&text("certificate")?, &PrivateKeyPem::new(text("private_key")?))?;
     let request = LeafRequest::for_client("root").with_lifetime(time::Duration::days(120));
     let leaf = ca.issue(&request, OffsetDateTime::now_utc() - time::Duration::days(121))?;
-    for host in THREE {
+    for host in THREE_HOSTS {
         for (ending, contents) in [("crt", &leaf.cert_pem[..]), ("key", leaf.key_pem.expose())] {
             let file = format!("/etc/etcd/main/pki/operator.{ending}");
             lab.exec(host, &format!("cat >{file} <<'PEM'\n{contents}PEM"))?.ok()?;
         }
-        let own = as_client(&lab, host, version, "/etc/etcd/main/pki/operator", "get k")?;
+        let own = etcdctl_with_certificate(&lab, host, version, "/etc/etcd/main/pki/operator", "get k")?;
         ensure!(!own.0, "an ended certificate is accepted: {own:?}");
     }
-    let before = started(&lab, &THREE)?;
+    let before = member_start_times(&lab, &THREE_HOSTS)?;
     let plan = scene
         .terraform
         .run(&["plan", "-input=false", "-detailed-exitcode", "-no-color"])?;
@@ -465,27 +495,33 @@ fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
         plan.stderr
     );
     scene.terraform.apply()?;
-    scene.terraform.nothing_to_do()?;
-    ensure!(started(&lab, &THREE)? == before, "a member was restarted for it");
-    for host in THREE {
+    scene.terraform.assert_empty_plan()?;
+    ensure!(
+        member_start_times(&lab, &THREE_HOSTS)? == before,
+        "a member was restarted for it"
+    );
+    for host in THREE_HOSTS {
         let ends = |days: u32| -> Result<bool> {
             let seconds = days * 86400;
             let script = format!("openssl x509 -in /etc/etcd/main/pki/operator.crt -noout -checkend {seconds}");
             Ok(!lab.exec(host, &script)?.success())
         };
         ensure!(!ends(3600)?, "it does not last as long as its authority");
-        ensure!(as_client(&lab, host, version, "/etc/etcd/main/pki/operator", "user list")?.0);
+        ensure!(etcdctl_with_certificate(&lab, host, version, "/etc/etcd/main/pki/operator", "user list")?.0);
     }
-    scene.is_whole()
+    scene.assert_healthy()
 }
 
 #[test]
 fn without_tls_there_is_no_access_control() -> Result<()> {
-    let lab = Builder::standard(&prefix("access-plain")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("access-plain"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.cluster("tls", "{ enabled = false }");
-    terraform.configure(&(configuration.render() + ACCESS))?;
-    let refused = terraform.apply_fails()?;
+    let configuration =
+        Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.with_cluster("tls", "{ enabled = false }");
+    terraform.write_config_and_init(&(configuration.render() + ACCESS_CONTROL_HCL))?;
+    let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains("Access control needs TLS"), "{refused}");
     Ok(())
 }

@@ -1,18 +1,18 @@
 //! An ephemeral tunnel and client certificate let another program in the same apply use the cluster. Neither is in the state or in a plan.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, cache_folder};
+use etcd_lab::{LabSpec, cache_dir};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, status};
-use crate::harness::terraform::{OPENTOFU, Terraform};
-use crate::prefix;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{eventually, member_status, run_etcdctl};
+use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A provisioner that writes with etcdctl, on the machine that runs Terraform, when the revision changes.
-fn user(etcdctl: &str, words: &str) -> String {
+fn provisioner_hcl(etcdctl: &str, words: &str) -> String {
     format!(
         r#"
 variable "revision" {{ default = 1 }}
@@ -52,30 +52,30 @@ resource "terraform_data" "other" {{
 
 #[test]
 fn another_program_uses_the_cluster_in_the_same_apply() -> Result<()> {
-    another_program("ephemeral", "1.11")
+    check_program_uses_tunnel("ephemeral", "1.11")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
 fn another_program_uses_the_cluster_in_the_same_apply_with_opentofu() -> Result<()> {
-    another_program("ephemeral-tofu", OPENTOFU)
+    check_program_uses_tunnel("ephemeral-tofu", OPENTOFU_VERSION)
 }
 
-fn another_program(test: &str, terraform: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
+fn check_program_uses_tunnel(test: &str, terraform: &str) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, terraform)?;
-    let etcdctl = cache_folder().join("etcd/3.6.16/etcdctl").display().to_string();
-    let seen = terraform.work().join("seen");
+    let etcdctl = cache_dir().join("etcd/3.6.16/etcdctl").display().to_string();
+    let seen = terraform.work_dir().join("seen");
     let words = format!(
         "ctl put greeting \"hello ${{var.revision}}\"; cp cert.pem {seen}.pem; echo \"$ADDRESS\" >{seen}; ss -Hltn >{seen}.ports",
         seen = seen.display()
     );
-    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.render();
-    terraform.configure(&(configuration.clone() + &user(&etcdctl, &words)))?;
+    let configuration = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.render();
+    terraform.write_config_and_init(&(configuration.clone() + &provisioner_hcl(&etcdctl, &words)))?;
     terraform.run(&["plan", "-input=false", "-out=first.plan"])?.ok()?;
     terraform.apply()?;
     ensure!(
-        ctl(&lab, "c1", "get --print-value-only greeting")?.trim() == "hello 1",
+        run_etcdctl(&lab, "c1", "get --print-value-only greeting")?.trim() == "hello 1",
         "the other program did not write"
     );
 
@@ -86,7 +86,7 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
         address.starts_with("127.0.0.1:") && ports.contains(&address),
         "{address}: {ports}"
     );
-    let now = lab.controller("ss").arg("-Hltn").output()?;
+    let now = lab.controller_command("ss").arg("-Hltn").output()?;
     ensure!(
         !String::from_utf8_lossy(&now.stdout).contains(&address),
         "{address} is open still"
@@ -98,7 +98,7 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
         .ok()?;
     let certificate = std::fs::read_to_string(seen.with_extension("pem"))?;
     let line = certificate.lines().nth(3).context("a certificate")?;
-    for entry in std::fs::read_dir(terraform.work())? {
+    for entry in std::fs::read_dir(terraform.work_dir())? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if !(name.contains("tfstate") || name.ends_with(".plan")) {
@@ -121,10 +121,11 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
     // One member goes away, then the other comes back and a second one goes: the tunnel serves on.
     lab.power_off("a1")?;
     eventually("the others have a leader", || {
-        Ok(status(&lab, "b1").is_ok_and(|status| status.leader != 0) && ctl(&lab, "b1", "put there yes").is_ok())
+        Ok(member_status(&lab, "b1").is_ok_and(|status| status.leader_id != 0)
+            && run_etcdctl(&lab, "b1", "put there yes").is_ok())
     })?;
     let words = "ctl put greeting \"hello ${var.revision}\"";
-    terraform.write("main.tf", &(configuration + &user(&etcdctl, words)))?;
+    terraform.write_file("main.tf", &(configuration + &provisioner_hcl(&etcdctl, words)))?;
     let arguments = [
         "apply",
         "-auto-approve",
@@ -136,7 +137,7 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
     ];
     terraform.run(&arguments)?.ok()?;
     ensure!(
-        ctl(&lab, "c1", "get --print-value-only greeting")?.trim() == "hello 2",
+        run_etcdctl(&lab, "c1", "get --print-value-only greeting")?.trim() == "hello 2",
         "it did not write past a1"
     );
     Ok(())
@@ -144,11 +145,11 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_tunnel_goes_on_through_another_member() -> Result<()> {
-    let lab = Builder::standard(&prefix("tunnel")).only(&HOSTS).up()?;
+fn the_tunnel_fails_over_to_another_member() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("tunnel")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let etcdctl = cache_folder().join("etcd/3.6.16/etcdctl").display().to_string();
-    let (ready, gone) = (terraform.work().join("ready"), terraform.work().join("gone"));
+    let etcdctl = cache_dir().join("etcd/3.6.16/etcdctl").display().to_string();
+    let (ready, gone) = (terraform.work_dir().join("ready"), terraform.work_dir().join("gone"));
     // One put, then a member is stopped while the tunnel is open, and thirty more.
     let words = format!(
         "ctl put before yes; touch {ready}; until [ -e {gone} ]; do sleep 0.1; done; \
@@ -156,15 +157,15 @@ fn the_tunnel_goes_on_through_another_member() -> Result<()> {
         ready = ready.display(),
         gone = gone.display()
     );
-    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.render();
-    terraform.configure(&(configuration + &user(&etcdctl, &words)))?;
-    let running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+    let configuration = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.render();
+    terraform.write_config_and_init(&(configuration + &provisioner_hcl(&etcdctl, &words)))?;
+    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("the tunnel is used", || Ok(ready.exists()))?;
     // The first by name is the one that it goes through. It says nothing any more, not even that it is gone.
     lab.power_off("a1")?;
     std::fs::write(&gone, "")?;
     running.wait()?.ok()?;
-    let found = ctl(&lab, "b1", "get --prefix --keys-only after/")?;
+    let found = run_etcdctl(&lab, "b1", "get --prefix --keys-only after/")?;
     ensure!(
         found.lines().filter(|line| line.starts_with("after/")).count() == 30,
         "{found}"
@@ -180,17 +181,19 @@ fn the_tunnel_goes_on_through_another_member() -> Result<()> {
 
 #[test]
 fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
-    let lab = Builder::standard(&prefix("tunnel-socket")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("tunnel-socket"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let program = |version: &str| {
-        cache_folder()
+        cache_dir()
             .join("etcd")
             .join(version)
             .join("etcdctl")
             .display()
             .to_string()
     };
-    let seen = terraform.work().join("seen");
+    let seen = terraform.work_dir().join("seen");
     // Every client that checks a certificate at a socket, and another user who tries to get there.
     let words = format!(
         "for etcdctl in {clients}; do $etcdctl --endpoints=\"$ENDPOINT\" --cacert=ca.pem --cert=cert.pem --key=key.pem put $etcdctl yes; done; \
@@ -200,11 +203,14 @@ fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
         seen = seen.display()
     );
     let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?;
-    let other =
-        user(&program("3.6.16"), &words).replacen("  depends_on = ", "  unix_socket = true\n  depends_on = ", 1);
-    terraform.configure(&(configuration.render() + &other))?;
+    let other = provisioner_hcl(&program("3.6.16"), &words).replacen(
+        "  depends_on = ",
+        "  unix_socket = true\n  depends_on = ",
+        1,
+    );
+    terraform.write_config_and_init(&(configuration.render() + &other))?;
     terraform.apply()?;
-    let found = ctl(&lab, "a1", "get --prefix --keys-only /")?;
+    let found = run_etcdctl(&lab, "a1", "get --prefix --keys-only /")?;
     ensure!(found.matches("etcdctl").count() == 3, "{found}");
     let told = std::fs::read_to_string(&seen)?;
     let (endpoint, mode) = told.trim().split_once('\n').context("two lines")?;
@@ -220,10 +226,13 @@ fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
 
 #[test]
 fn a_port_to_a_cluster_without_tls_is_warned_about() -> Result<()> {
-    let lab = Builder::standard(&prefix("tunnel-plain")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("tunnel-plain"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let etcdctl = cache_folder().join("etcd/3.6.16/etcdctl").display().to_string();
-    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.cluster("tls", "{ enabled = false }");
+    let etcdctl = cache_dir().join("etcd/3.6.16/etcdctl").display().to_string();
+    let configuration =
+        Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.with_cluster("tls", "{ enabled = false }");
     let user = |socket: bool| {
         format!(
             r#"
@@ -242,19 +251,19 @@ resource "terraform_data" "other" {{
 "#
         )
     };
-    terraform.configure(&(configuration.render() + &user(false)))?;
+    terraform.write_config_and_init(&(configuration.render() + &user(false)))?;
     let words = "The tunnel is open to every local user";
     let said = terraform.apply()?;
     ensure!(said.contains(words) && said.contains("unix_socket = true"), "{said}");
-    terraform.write("main.tf", &(configuration.render() + &user(true)))?;
+    terraform.write_file("main.tf", &(configuration.render() + &user(true)))?;
     let said = terraform.apply()?;
     ensure!(!said.contains(words), "{said}");
-    let found = ctl(&lab, "a1", "get --prefix --keys-only plain/")?;
+    let found = run_etcdctl(&lab, "a1", "get --prefix --keys-only plain/")?;
     ensure!(found.contains("plain/false") && found.contains("plain/true"), "{found}");
     Ok(())
 }
 
-const STORED: &str = r#"
+const STORED_CERTIFICATE_HCL: &str = r#"
 variable "before" { default = "1h" }
 resource "etcd_client_certificate" "backup" {
   cluster      = etcd_cluster.main
@@ -267,11 +276,13 @@ resource "etcd_client_certificate" "backup" {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
-    let lab = Builder::standard(&prefix("client-certificate")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("client-certificate"))
+        .only_hosts(&["a1"])
+        .start()?;
     for version in ["1.11", "1.15"] {
         let terraform = Terraform::new(&lab, version)?;
         let configuration = Configuration::new(&lab, &["a1"], "3.5.30")?;
-        terraform.configure(&(configuration.render() + STORED))?;
+        terraform.write_config_and_init(&(configuration.render() + STORED_CERTIFICATE_HCL))?;
         terraform.apply()?;
         let issued = || terraform.attributes("etcd_client_certificate.backup");
         let first = issued()?;
@@ -283,7 +294,7 @@ fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
         let ask = "/opt/etcd/3.5.30/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/root/client.ca \
                    --cert=/root/client.crt --key=/root/client.key endpoint health";
         lab.exec("a1", ask)?.ok()?;
-        terraform.nothing_to_do()?;
+        terraform.assert_empty_plan()?;
         let renewed = [
             "apply",
             "-auto-approve",

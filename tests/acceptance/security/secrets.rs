@@ -3,24 +3,24 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, PASSWORD, private_key_file};
+use etcd_lab::{LabSpec, PASSWORD, private_key_file};
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 #[test]
-fn secrets_stay_where_they_belong() -> Result<()> {
+fn no_secret_is_in_plans_logs_process_lists_or_state() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
-    let lab = Builder::standard(&prefix("secrets")).only(&hosts).up()?;
+    let lab = LabSpec::standard(&lab_prefix("secrets")).only_hosts(&hosts).start()?;
     let key = fs::read_to_string(private_key_file())?;
     // A line from the middle of the key, which would show in any printed form of it.
     let line = key.lines().nth(3).unwrap_or_default().to_owned();
-    let mut configuration = Configuration::new(&lab, &hosts, CHOSEN)?
-        .ssh("user", quoted("ops"))
-        .ssh("private_key", quoted(&key))
-        .ssh("sudo", format!("{{ password = {} }}", quoted(PASSWORD)));
+    let mut configuration = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?
+        .with_ssh("user", hcl_string("ops"))
+        .with_ssh("private_key", hcl_string(&key))
+        .with_ssh("sudo", format!("{{ password = {} }}", hcl_string(PASSWORD)));
     configuration.ssh.remove("private_key_file");
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let log = terraform.log_everything();
@@ -29,13 +29,13 @@ fn secrets_stay_where_they_belong() -> Result<()> {
     configuration.ssh.remove("sudo");
     terraform.set_environment("ETCD_SSH_PRIVATE_KEY", &key);
     terraform.set_environment("ETCD_SSH_SUDO_PASSWORD", PASSWORD);
-    terraform.configure(&configuration.render())?;
+    terraform.write_config_and_init(&configuration.render())?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
 
-    let running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     let mut running = running;
     let (mut processes, mut words) = (String::new(), String::new());
-    while !running.ended()? {
+    while !running.has_ended()? {
         for host in hosts {
             processes += &lab
                 .exec(
@@ -58,7 +58,7 @@ fn secrets_stay_where_they_belong() -> Result<()> {
     );
 
     let log = String::from_utf8_lossy(&fs::read(log)?).into_owned();
-    let state = fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     for (where_it_is, text) in [
         ("plan", &plan),
         ("apply", &said.stdout),

@@ -1,23 +1,23 @@
 //! A server is stolen: its member is taken out, and what it held is accepted no more.
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{eventually, member_list, one_cluster};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const FOUR: [&str; 4] = ["a1", "a2", "b1", "c1"];
-const THREE: [&str; 3] = ["a1", "a2", "c1"];
-const ETCD: &str = CHOSEN;
+const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
+const THREE_HOSTS: [&str; 3] = ["a1", "a2", "c1"];
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// Whether `host`'s member answers who shows this certificate out of a folder on that host, to clients and to peers.
-fn lets_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {
+fn accepts_certificates_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {
     let script = format!(
-        "cd {folder}; /opt/etcd/{ETCD}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
+        "cd {folder}; /opt/etcd/{ETCD_VERSION}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
          --cert=operator.crt --key=operator.key --command-timeout=3s get k >/dev/null 2>&1 && echo client; \
          curl -sk --http1.1 --cert peer-client.crt --key peer-client.key -o /dev/null -w '%{{http_code}}\\n' \
          \"https://$(sed -n 's|^listen-peer-urls: \"https://\\([^\"]*\\)\".*|\\1|p' /etc/etcd/main/etcd.yaml)/members\" || :"
@@ -29,11 +29,13 @@ fn lets_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
-    let lab = Builder::standard(&prefix("stolen")).only(&FOUR).up()?;
+    let lab = LabSpec::standard(&lab_prefix("stolen"))
+        .only_hosts(&FOUR_HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &FOUR, ETCD)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &FOUR_HOSTS, ETCD_VERSION)?.render())?;
     terraform.apply()?;
-    one_cluster(&lab, &FOUR)?;
+    assert_one_cluster(&lab, &FOUR_HOSTS)?;
     let serials = terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
     let serials: Vec<String> = serials
         .as_object()
@@ -44,14 +46,14 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     ensure!(serials.len() == 4, "{serials:?}");
     for file in ["operator.crt", "operator.key", "peer-client.crt", "peer-client.key"] {
         let held = lab.read_file("b1", &format!("/etc/etcd/main/pki/{file}"))?;
-        for host in THREE {
+        for host in THREE_HOSTS {
             lab.exec(host, "mkdir -p /root/stolen")?.ok()?;
             lab.write_file(host, &format!("/root/stolen/{file}"), held.as_bytes())?;
         }
     }
-    for host in THREE {
+    for host in THREE_HOSTS {
         ensure!(
-            lets_in(&lab, host, "/root/stolen")? == (true, true),
+            accepts_certificates_in(&lab, host, "/root/stolen")? == (true, true),
             "{host} does not accept it before"
         );
     }
@@ -63,24 +65,27 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
             .map(|serial| format!("{serial:?}"))
             .collect::<Vec<_>>()
             .join(", ");
-        let configuration = Configuration::new(&lab, hosts, ETCD)?;
+        let configuration = Configuration::new(&lab, hosts, ETCD_VERSION)?;
         Ok(configuration
-            .cluster("tls", format!("{{ revoked = [{listed}] }}"))
+            .with_cluster("tls", format!("{{ revoked = [{listed}] }}"))
             .render())
     };
-    terraform.write("main.tf", &revoking(&FOUR, &serials)?)?;
-    let said = terraform.apply_fails()?;
+    terraform.write_file("main.tf", &revoking(&FOUR_HOSTS, &serials)?)?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("A certificate that is in use can't be revoked") && said.contains("The member on server b1"),
         "{said}"
     );
     ensure!(
-        lets_in(&lab, "a1", "/root/stolen")? == (true, true),
+        accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true),
         "something was changed"
     );
 
     lab.power_off("b1")?;
-    terraform.write("main.tf", &Configuration::new(&lab, &THREE, ETCD)?.render())?;
+    terraform.write_file(
+        "main.tf",
+        &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render(),
+    )?;
     let said = terraform.apply()?;
     let said = said
         .split_whitespace()
@@ -95,23 +100,23 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     }
     ensure!(member_list(&lab, "a1")?.len() == 3);
     ensure!(
-        lets_in(&lab, "a1", "/root/stolen")? == (true, true),
+        accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true),
         "a removed member's certificates are accepted"
     );
 
-    let writer = Writer::start(&lab, &THREE)?;
-    terraform.write("main.tf", &revoking(&THREE, &serials)?)?;
+    let writer = Writer::start(&lab, &THREE_HOSTS)?;
+    terraform.write_file("main.tf", &revoking(&THREE_HOSTS, &serials)?)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    writer.stop()?.nothing_lost()?;
-    one_cluster(&lab, &THREE)?;
-    for host in THREE {
+    terraform.assert_empty_plan()?;
+    writer.stop()?.assert_nothing_lost()?;
+    assert_one_cluster(&lab, &THREE_HOSTS)?;
+    for host in THREE_HOSTS {
         ensure!(
-            lets_in(&lab, host, "/root/stolen")? == (false, false),
+            accepts_certificates_in(&lab, host, "/root/stolen")? == (false, false),
             "{host} accepts what was revoked"
         );
         ensure!(
-            lets_in(&lab, host, "/etc/etcd/main/pki")? == (true, true),
+            accepts_certificates_in(&lab, host, "/etc/etcd/main/pki")? == (true, true),
             "{host} accepts nothing"
         );
         eventually("the log says so", || {
@@ -127,13 +132,16 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     // Another server joins with the list, and what was forgotten by hand is drift.
     lab.exec("a2", "rm /etc/etcd/main/pki/revoked.crl")?.ok()?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    ensure!(lets_in(&lab, "a2", "/root/stolen")? == (false, false));
-    terraform.write("main.tf", &Configuration::new(&lab, &THREE, ETCD)?.render())?;
+    terraform.assert_empty_plan()?;
+    ensure!(accepts_certificates_in(&lab, "a2", "/root/stolen")? == (false, false));
+    terraform.write_file(
+        "main.tf",
+        &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render(),
+    )?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     ensure!(
-        lets_in(&lab, "a1", "/root/stolen")? == (true, true),
+        accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true),
         "the list was taken back"
     );
     Ok(())

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::{eventually, heard_from, one_cluster};
-use crate::harness::terraform::{OPENTOFU, Terraform};
-use crate::prefix;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::{assert_one_cluster, eventually, incoming_peer_addresses};
+use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
+use crate::lab_prefix;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
 
@@ -45,14 +45,14 @@ pub(crate) fn make_user_cas(folder: &Path) -> Result<()> {
 }
 
 /// Forms the cluster, wants its members to hold to the authorities in Terraform's folder, and destroys it.
-fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
+fn bootstrap_and_check_cas(lab: &Lab, terraform: &Terraform, before: &HostFingerprints) -> Result<()> {
     terraform.apply()?;
-    one_cluster(lab, &HOSTS)?;
-    terraform.nothing_to_do()?;
-    let state = fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    assert_one_cluster(lab, &HOSTS)?;
+    terraform.assert_empty_plan()?;
+    let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     for authority in ["peer", "client"] {
-        let certificate = fs::read_to_string(terraform.work().join(format!("{authority}.crt")))?;
-        let key = fs::read_to_string(terraform.work().join(format!("{authority}.key")))?;
+        let certificate = fs::read_to_string(terraform.work_dir().join(format!("{authority}.crt")))?;
+        let key = fs::read_to_string(terraform.work_dir().join(format!("{authority}.key")))?;
         let middle = key.lines().nth(1).context("a key of one line")?;
         ensure!(
             !state.contains(middle),
@@ -66,7 +66,7 @@ fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
             );
             let found = lab.exec(
                 host,
-                &format!("grep -rlF {} /etc /var/lib/etcd /run /tmp", quoted(middle)),
+                &format!("grep -rlF {} /etc /var/lib/etcd /run /tmp", hcl_string(middle)),
             )?;
             ensure!(
                 found.stdout.is_empty(),
@@ -77,7 +77,7 @@ fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
     }
     ensure!(!state.contains("PRIVATE KEY"), "a private key is in the state");
     terraform.destroy()?;
-    before.unchanged(lab)
+    before.assert_unchanged(lab)
 }
 
 #[test]
@@ -88,24 +88,24 @@ fn a_cluster_uses_the_users_cas() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
 fn a_cluster_uses_the_users_cas_with_opentofu() -> Result<()> {
-    check_user_cas("authorities-tofu", OPENTOFU)
+    check_user_cas("authorities-tofu", OPENTOFU_VERSION)
 }
 
 fn check_user_cas(test: &str, terraform: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
-    let before = Fingerprint::take(&lab)?;
+    let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(&HOSTS).start()?;
+    let before = HostFingerprints::take(&lab)?;
     let terraform = Terraform::new(&lab, terraform)?;
-    make_user_cas(&terraform.work())?;
-    let base = Configuration::new(&lab, &HOSTS, CHOSEN)?
-        .member("on_destroy", quoted("delete_data"))
-        .cluster(
+    make_user_cas(&terraform.work_dir())?;
+    let base = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?
+        .with_member("on_destroy", hcl_string("delete_data"))
+        .with_cluster(
             "tls",
             "{\n    peer_ca_certificate = file(\"peer.crt\")\n    client_ca_certificate = file(\"client.crt\")\n  }",
         );
 
     // No key at all: the members can't be given certificates, and that is said before etcd is touched.
-    terraform.configure(&base.render())?;
-    ErrorDiagnostic::expect(
+    terraform.write_config_and_init(&base.render())?;
+    ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
         "etcd_member.this[\"a1\"]",
         "cluster",
@@ -113,34 +113,34 @@ fn check_user_cas(test: &str, terraform: &str) -> Result<()> {
     )?;
 
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";
-    terraform.write(
+    terraform.write_file(
         "main.tf",
-        &base.clone().provider("certificate_authorities", keys).render(),
+        &base.clone().with_provider("certificate_authorities", keys).render(),
     )?;
-    forms(&lab, &terraform, &before).context("keys given to the provider")?;
+    bootstrap_and_check_cas(&lab, &terraform, &before).context("keys given to the provider")?;
 
     let members = base
-        .member("peer_ca_private_key_wo", "file(\"peer.key\")")
-        .member("client_ca_private_key_wo", "file(\"client.key\")");
-    terraform.write("main.tf", &members.render())?;
-    forms(&lab, &terraform, &before).context("keys given to the members")
+        .with_member("peer_ca_private_key_wo", "file(\"peer.key\")")
+        .with_member("client_ca_private_key_wo", "file(\"client.key\")");
+    terraform.write_file("main.tf", &members.render())?;
+    bootstrap_and_check_cas(&lab, &terraform, &before).context("keys given to the members")
 }
 
 #[test]
-fn without_tls() -> Result<()> {
-    let lab = Builder::standard(&prefix("no-tls")).only(&HOSTS).up()?;
-    let before = Fingerprint::take(&lab)?;
+fn a_cluster_without_tls_warns_and_never_listens_on_all_addresses() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("no-tls")).only_hosts(&HOSTS).start()?;
+    let before = HostFingerprints::take(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?
-        .member("on_destroy", quoted("delete_data"))
-        .cluster("tls", "{ enabled = false }");
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?
+        .with_member("on_destroy", hcl_string("delete_data"))
+        .with_cluster("tls", "{ enabled = false }");
+    terraform.write_config_and_init(&configuration.render())?;
     let said = terraform.apply()?;
     ensure!(said.contains("without TLS"), "no warning in:\n{said}");
-    one_cluster(&lab, &HOSTS)?;
+    assert_one_cluster(&lab, &HOSTS)?;
     for host in HOSTS {
         eventually(&format!("{host} hears from its peer"), || {
-            Ok(heard_from(&lab, host)?.len() == 1)
+            Ok(incoming_peer_addresses(&lab, host)?.len() == 1)
         })?;
         let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
         ensure!(!text.contains("https://"), "{host}:\n{text}");
@@ -151,7 +151,7 @@ fn without_tls() -> Result<()> {
             "{host} listens on {listening}"
         );
     }
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     terraform.destroy()?;
-    before.unchanged(&lab)
+    before.assert_unchanged(&lab)
 }

@@ -1,30 +1,31 @@
 //! Servers that are not like the lab's usual ones.
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, Trait, cache_folder};
+use etcd_lab::{HostQuirk, LabSpec, cache_dir};
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::outside::{eventually, nothing_left, on, one_cluster};
-use crate::harness::scene::VERSION;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::fixture::ETCD_VERSION;
+use crate::harness::observe::{assert_no_leftovers, assert_one_cluster, eventually, run_on};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 #[test]
-fn a_container_a_read_only_usr_and_selinux() -> Result<()> {
+fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
-    let lab = Builder::standard(&prefix("machines")).only(&hosts).up()?;
-    lab.give("a1", Trait::NoNamespaces)?;
-    lab.give("b1", Trait::ReadOnlyUsr)?;
+    let lab = LabSpec::standard(&lab_prefix("machines")).only_hosts(&hosts).start()?;
+    lab.apply_quirk("a1", HostQuirk::NoNamespaces)?;
+    lab.apply_quirk("b1", HostQuirk::ReadOnlyUsr)?;
     // The kernel has no SELinux.
     lab.write_file(
         "c1",
         "/usr/sbin/restorecon",
         b"#!/bin/sh\nprintf '%s\\n' \"$@\" >>/root/labelled\n",
     )?;
-    on(&lab, "c1", "chmod 755 /usr/sbin/restorecon; chmod 750 /usr/local/lib")?;
+    run_on(&lab, "c1", "chmod 755 /usr/sbin/restorecon; chmod 750 /usr/local/lib")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let programs = quoted(&cache_folder().join("etcd").join(VERSION).display().to_string());
-    let three = Configuration::new(&lab, &hosts, VERSION)?.member("binary", format!("{{ upload = {programs} }}"));
+    let programs = hcl_string(&cache_dir().join("etcd").join(ETCD_VERSION).display().to_string());
+    let three =
+        Configuration::new(&lab, &hosts, ETCD_VERSION)?.with_member("binary", format!("{{ upload = {programs} }}"));
     let said = terraform.converge(&three.render())?;
     ensure!(
         said.matches("weaker sandbox").count() == 1 && said.contains("Services on server a1"),
@@ -36,8 +37,8 @@ fn a_container_a_read_only_usr_and_selinux() -> Result<()> {
             .map(|server| server["sandbox_omits"].to_string())
     };
     ensure!(omits("a1")?.contains("ProtectSystem") && omits("b1")? == "null");
-    on(&lab, "a1", "grep 'Seccomp:.2' /proc/$(pgrep -x etcd)/status")?;
-    on(&lab, "b1", "pgrep -f ^/opt/etcd-releases/")?;
+    run_on(&lab, "a1", "grep 'Seccomp:.2' /proc/$(pgrep -x etcd)/status")?;
+    run_on(&lab, "b1", "pgrep -f ^/opt/etcd-releases/")?;
     let labelled = lab.read_file("c1", "/root/labelled")?;
     for path in [
         "/opt/etcd-releases",
@@ -52,62 +53,65 @@ fn a_container_a_read_only_usr_and_selinux() -> Result<()> {
     }
 
     // The program stays where it is. SSH that is hardened later is no obstacle.
-    on(&lab, "c1", "chmod 755 /usr/local/lib")?;
-    terraform.nothing_to_do()?;
-    lab.give("c1", Trait::Hardened)?;
+    run_on(&lab, "c1", "chmod 755 /usr/local/lib")?;
+    terraform.assert_empty_plan()?;
+    lab.apply_quirk("c1", HostQuirk::Hardened)?;
     let changed = three
-        .member("snapshots", "{ schedule = \"daily\" }")
-        .member("config", "{ \"snapshot-count\" = \"20000\" }");
+        .with_member("snapshots", "{ schedule = \"daily\" }")
+        .with_member("config", "{ \"snapshot-count\" = \"20000\" }");
     ensure!(!terraform.converge(&changed.render())?.contains("weaker sandbox"));
     for host in hosts {
-        on(&lab, host, "systemctl start etcd-snapshot@main")?;
+        run_on(&lab, host, "systemctl start etcd-snapshot@main")?;
     }
-    one_cluster(&lab, &hosts)?;
+    assert_one_cluster(&lab, &hosts)?;
     terraform.destroy()?;
-    nothing_left(&lab)
+    assert_no_leftovers(&lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn programs_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
+fn binaries_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
     let hosts = ["a1", "b1"];
-    let lab = Builder::standard(&prefix("new-usr")).only(&hosts).up()?;
-    on(&lab, "a1", "mount -t tmpfs -o noexec,mode=755 tmpfs /usr/local/lib")?;
-    lab.give("b1", Trait::ReadOnlyUsr)?;
+    let lab = LabSpec::standard(&lab_prefix("new-usr")).only_hosts(&hosts).start()?;
+    run_on(&lab, "a1", "mount -t tmpfs -o noexec,mode=755 tmpfs /usr/local/lib")?;
+    lab.apply_quirk("b1", HostQuirk::ReadOnlyUsr)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let programs = quoted(&cache_folder().join("etcd").join(VERSION).display().to_string());
-    let two = Configuration::new(&lab, &hosts, VERSION)?.member("binary", format!("{{ upload = {programs} }}"));
+    let programs = hcl_string(&cache_dir().join("etcd").join(ETCD_VERSION).display().to_string());
+    let two =
+        Configuration::new(&lab, &hosts, ETCD_VERSION)?.with_member("binary", format!("{{ upload = {programs} }}"));
     terraform.converge(&two.render())?;
-    let cluster = one_cluster(&lab, &hosts)?;
+    let cluster = assert_one_cluster(&lab, &hosts)?;
 
     // An update of such a system replaces all of /usr, and restarts the machine.
-    on(&lab, "b1", "umount -l /usr; rm -rf /usr/local")?;
+    run_on(&lab, "b1", "umount -l /usr; rm -rf /usr/local")?;
     for host in hosts {
         lab.reboot(host)?;
         eventually("etcd runs", || {
             Ok(lab.exec(host, "pgrep -f ^/opt/etcd-releases/")?.success())
         })?;
     }
-    eventually("both are back", || Ok(one_cluster(&lab, &hosts)? == cluster))?;
-    lab.give("b1", Trait::ReadOnlyUsr)?;
-    terraform.nothing_to_do()?;
+    eventually("both are back", || Ok(assert_one_cluster(&lab, &hosts)? == cluster))?;
+    lab.apply_quirk("b1", HostQuirk::ReadOnlyUsr)?;
+    terraform.assert_empty_plan()?;
     terraform.destroy()?;
-    nothing_left(&lab)
+    assert_no_leftovers(&lab)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
-    let lab = Builder::standard(&prefix("ssh-config")).only(&["a1"]).up()?;
+fn the_system_wide_ssh_configuration_is_used_too() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("ssh-config"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let one = Configuration::new(&lab, &["a1"], VERSION)?
+    let one = Configuration::new(&lab, &["a1"], ETCD_VERSION)?
         .only_servers()
-        .ssh("config_file", quoted("~/.ssh/config"))
-        .server("a1", "ssh", "{ host = \"only-in-the-global-file\" }");
-    terraform.configure(&one.render())?;
-    terraform.write("global", "Host only-in-the-global-file\n  HostName 203.0.113.11\n")?;
+        .with_ssh("config_file", hcl_string("~/.ssh/config"))
+        .with_server("a1", "ssh", "{ host = \"only-in-the-global-file\" }");
+    terraform.write_config_and_init(&one.render())?;
+    terraform.write_file("global", "Host only-in-the-global-file\n  HostName 203.0.113.11\n")?;
     let apply = "mount --bind global /etc/ssh/ssh_config && terraform apply -auto-approve -input=false";
-    terraform.shell(&format!("unshare --mount sh -c '{apply}'"))?.ok()?;
+    terraform.run_shell(&format!("unshare --mount sh -c '{apply}'"))?.ok()?;
     ensure!(terraform.attributes("etcd_server.a1")?["init_system"] == "systemd");
     Ok(())
 }
@@ -115,27 +119,31 @@ fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> {
-    let lab = Builder::standard(&prefix("obstacles")).only(&["a1"]).up()?;
+    let lab = LabSpec::standard(&lab_prefix("obstacles"))
+        .only_hosts(&["a1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let at = |path| {
-        Configuration::new(&lab, &["a1"], VERSION)
-            .map(|one| one.member("binary", format!("{{ host_path = {path:?} }}")).render())
+        Configuration::new(&lab, &["a1"], ETCD_VERSION).map(|one| {
+            one.with_member("binary", format!("{{ host_path = {path:?} }}"))
+                .render()
+        })
     };
-    terraform.configure(&at("/root/etcd")?)?;
-    terraform.refuses(&["/root/etcd"])?;
-    on(
+    terraform.write_config_and_init(&at("/root/etcd")?)?;
+    terraform.assert_apply_fails_with(&["/root/etcd"])?;
+    run_on(
         &lab,
         "a1",
-        &format!("cp -r /opt/etcd/{VERSION} /srv/etcd; mount --bind /srv /srv"),
+        &format!("cp -r /opt/etcd/{ETCD_VERSION} /srv/etcd; mount --bind /srv /srv"),
     )?;
-    terraform.configure(&at("/srv/etcd")?)?;
-    on(&lab, "a1", "install -d -m 700 /etc/etcd /etc/etcd/other")?;
-    terraform.refuses(&[
+    terraform.write_config_and_init(&at("/srv/etcd")?)?;
+    run_on(&lab, "a1", "install -d -m 700 /etc/etcd /etc/etcd/other")?;
+    terraform.assert_apply_fails_with(&[
         "This step changed nothing on any server",
         "/etc/etcd (root:root, mode 700)",
     ])?;
-    nothing_left(&lab)?;
-    on(&lab, "a1", "rm -r /etc/etcd")?;
+    assert_no_leftovers(&lab)?;
+    run_on(&lab, "a1", "rm -r /etc/etcd")?;
     for (cause, words, cure) in [
         (
             "printf 'DisableForwarding yes\nMaxSessions 1\n' >/etc/ssh/sshd_config.d/0.conf; systemctl restart ssh",
@@ -177,26 +185,26 @@ fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> 
             "mount -o remount,bind,exec /srv",
         ),
     ] {
-        on(&lab, "a1", cause)?;
-        terraform.refuses(&[words])?;
-        on(&lab, "a1", "! id etcd-main")?;
+        run_on(&lab, "a1", cause)?;
+        terraform.assert_apply_fails_with(&[words])?;
+        run_on(&lab, "a1", "! id etcd-main")?;
         if cause.contains("-o ro") || cause.contains("chattr") {
             terraform.destroy()?;
         }
-        on(&lab, "a1", cure)?;
+        run_on(&lab, "a1", cure)?;
     }
     terraform.apply()?;
 
     let restart = "systemctl reset-failed ssh; systemctl restart ssh";
     let harden = "printf 'DisableForwarding yes\nMaxSessions 2\n' >/etc/ssh/sshd_config.d/0.conf";
-    on(&lab, "a1", &format!("{harden}; {restart}"))?;
+    run_on(&lab, "a1", &format!("{harden}; {restart}"))?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?;
     let said = planned.stdout + &planned.stderr;
     ensure!(
         planned.code == 1 && said.matches("a1 could not be reached over SSH").count() == 1 && !said.contains("by hand"),
         "{said}"
     );
-    on(&lab, "a1", &format!("rm /etc/ssh/sshd_config.d/0.conf; {restart}"))?;
+    run_on(&lab, "a1", &format!("rm /etc/ssh/sshd_config.d/0.conf; {restart}"))?;
 
     // This sha256sum never reports one file.
     lab.write_file(
@@ -204,28 +212,28 @@ fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> 
         "/usr/local/bin/sha256sum",
         b"#!/bin/sh\n/usr/bin/sha256sum \"$@\" | sed /guard/d\n",
     )?;
-    on(&lab, "a1", "chmod 755 /usr/local/bin/sha256sum")?;
-    terraform.refuses(&["installed 3 times", "/etc/etcd/main/guard"])?;
-    one_cluster(&lab, &["a1"]).map(drop)
+    run_on(&lab, "a1", "chmod 755 /usr/local/bin/sha256sum")?;
+    terraform.assert_apply_fails_with(&["installed 3 times", "/etc/etcd/main/guard"])?;
+    assert_one_cluster(&lab, &["a1"]).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_example_of_two_clusters_on_the_same_servers() -> Result<()> {
-    let lab = Builder::standard(&prefix("two-clusters"))
-        .only(&["a1", "a2", "b1"])
-        .up()?;
+fn the_example_of_two_clusters_on_the_same_servers_works() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("two-clusters"))
+        .only_hosts(&["a1", "a2", "b1"])
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let example = include_str!("../../../examples/two-clusters/main.tf");
     let example = example.replace(
         "\"3.6.16\"",
-        &format!("\"{VERSION}\"\n  binary = {{ host_path = \"/opt/etcd/{VERSION}\" }}"),
+        &format!("\"{ETCD_VERSION}\"\n  binary = {{ host_path = \"/opt/etcd/{ETCD_VERSION}\" }}"),
     );
-    let both = Configuration::new(&lab, &[], VERSION)?.only_servers().render() + &example;
+    let both = Configuration::new(&lab, &[], ETCD_VERSION)?.only_servers().render() + &example;
     terraform.converge(&both)?;
-    ensure!(on(&lab, "b1", "pgrep -cx etcd")?.trim() == "2");
+    ensure!(run_on(&lab, "b1", "pgrep -cx etcd")?.trim() == "2");
     terraform.converge(&both.replace("    events = {", "#"))?;
-    one_cluster(&lab, &lab.hosts())?;
+    assert_one_cluster(&lab, &lab.hosts())?;
     terraform.destroy()?;
-    nothing_left(&lab)
+    assert_no_leftovers(&lab)
 }

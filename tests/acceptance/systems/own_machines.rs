@@ -8,10 +8,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::harness::terraform::{PROVIDER, program};
+use crate::harness::terraform::{PROVIDER_BINARY, cli_binary};
 
 /// No cluster that a user has is likely to have this name.
-const CLUSTER: &str = "founding-test";
+const CLUSTER_NAME: &str = "founding-test";
 
 struct Machine {
     network: String,
@@ -38,14 +38,14 @@ impl Machine {
         ssh.args(["-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=accept-new", "-o"]);
         ssh.arg(format!("UserKnownHostsFile={}", folder.join("known_hosts").display()));
         for (option, name) in [("-l", "ACCEPTANCE_SSH_USER"), ("-i", "ACCEPTANCE_SSH_KEY")] {
-            ssh.args(variable(name).iter().flat_map(|value| [option, value]));
+            ssh.args(env_var(name).iter().flat_map(|value| [option, value]));
         }
         ssh.arg("--").arg(self.public.as_ref().unwrap_or(&self.private));
-        run(ssh.arg(format!("sudo etcdctl-{CLUSTER} {arguments}")))
+        run(ssh.arg(format!("sudo etcdctl-{CLUSTER_NAME} {arguments}")))
     }
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
@@ -75,8 +75,8 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
     json!({
         "terraform": { "required_providers": { "etcd": { "source": "crossnet/etcd" } } },
         "provider": { "etcd": { "ssh": {
-            "user": variable("ACCEPTANCE_SSH_USER"),
-            "private_key_file": variable("ACCEPTANCE_SSH_KEY"),
+            "user": env_var("ACCEPTANCE_SSH_USER"),
+            "private_key_file": env_var("ACCEPTANCE_SSH_KEY"),
             "known_hosts_file": folder.join("known_hosts"),
             "host_key_checking": "accept_new",
             "connect_timeout": "120s",
@@ -89,13 +89,13 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
                 "private_address": "${each.value.private}",
                 "public_address": "${each.value.public}",
             } },
-            "etcd_cluster": { "this": { "name": CLUSTER, "servers": "${etcd_server.this}" } },
+            "etcd_cluster": { "this": { "name": CLUSTER_NAME, "servers": "${etcd_server.this}" } },
             "etcd_member": { "this": {
                 "for_each": servers,
                 "cluster": "${etcd_cluster.this}",
                 "server": "${each.key}",
                 "version": "3.6.16",
-                "binary": variable("ACCEPTANCE_ETCD").map(|folder| json!({ "upload": folder })),
+                "binary": env_var("ACCEPTANCE_ETCD").map(|folder| json!({ "upload": folder })),
                 "on_destroy": "delete_data",
                 // An emulated machine needs minutes to take and check the programs.
                 "timeouts": { "create": "20m", "delete": "10m" },
@@ -105,7 +105,7 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
 }
 
 /// What is written through one member is read through each.
-fn is_one_cluster(machines: &[Machine], folder: &Path) -> Result<()> {
+fn assert_one_cluster(machines: &[Machine], folder: &Path) -> Result<()> {
     for (number, machine) in machines.iter().enumerate() {
         machine.etcdctl(folder, &format!("put written/{number} yes"))?;
     }
@@ -121,7 +121,7 @@ fn is_one_cluster(machines: &[Machine], folder: &Path) -> Result<()> {
 #[test]
 #[ignore = "by name: it needs ACCEPTANCE_MACHINES"]
 fn a_cluster_is_bootstrapped_and_destroyed() -> Result<()> {
-    let given = variable("ACCEPTANCE_MACHINES").unwrap_or_default();
+    let given = env_var("ACCEPTANCE_MACHINES").unwrap_or_default();
     let machines = given
         .split_whitespace()
         .map(Machine::parse)
@@ -129,7 +129,7 @@ fn a_cluster_is_bootstrapped_and_destroyed() -> Result<()> {
     ensure!(!machines.is_empty(), "set ACCEPTANCE_MACHINES to a list of addresses");
     // It stays after a failure, since its state is the way to clear the machines.
     let folder = tempfile::Builder::new().prefix("own-machines-").tempdir()?.keep();
-    let built = json!(Path::new(PROVIDER).parent());
+    let built = json!(Path::new(PROVIDER_BINARY).parent());
     let settings = format!(
         "disable_checkpoint = true\nprovider_installation {{\n  dev_overrides {{ \"crossnet/etcd\" = {built} }}\n}}\n"
     );
@@ -140,12 +140,12 @@ fn a_cluster_is_bootstrapped_and_destroyed() -> Result<()> {
         configuration(&machines, &folder).to_string(),
     )?;
     let terraform = |arguments: &[&str]| {
-        let mut command = Command::new(program("1.15")?);
+        let mut command = Command::new(cli_binary("1.15")?);
         command.current_dir(&folder).env("TF_CLI_CONFIG_FILE", "terraformrc");
         run(command.args(arguments).args(["-input=false", "-no-color"]))
     };
     let tried = terraform(&["apply", "-auto-approve"])
-        .and_then(|_| is_one_cluster(&machines, &folder))
+        .and_then(|_| assert_one_cluster(&machines, &folder))
         .and_then(|()| terraform(&["plan", "-detailed-exitcode"]))
         .and_then(|_| terraform(&["destroy", "-auto-approve"]));
     tried.with_context(|| {

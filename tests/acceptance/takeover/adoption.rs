@@ -3,21 +3,21 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::one_cluster;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::assert_one_cluster;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// The servers by name, as an import wants to have them, in HCL.
-pub(crate) fn servers(lab: &Lab, hosts: &[&str]) -> Result<String> {
+pub(crate) fn servers_for_import(lab: &Lab, hosts: &[&str]) -> Result<String> {
     let mut text = String::from("{\n");
     for host in hosts {
         let public = lab.public_address(host)?.context("no public address")?;
@@ -31,8 +31,8 @@ pub(crate) fn servers(lab: &Lab, hosts: &[&str]) -> Result<String> {
 }
 
 /// Import blocks for everything, by what `of` says of a block: its type, its name, and the place in HCL.
-pub(crate) fn imports(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> Result<String> {
-    let mut text = format!("locals {{\n  servers = {}\n}}\n", servers(lab, &HOSTS)?);
+pub(crate) fn import_blocks(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> Result<String> {
+    let mut text = format!("locals {{\n  servers = {}\n}}\n", servers_for_import(lab, &HOSTS)?);
     for host in HOSTS {
         let _ = writeln!(
             text,
@@ -49,7 +49,7 @@ pub(crate) fn imports(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> 
     Ok(text)
 }
 
-pub(crate) fn by_id(kind: &str, host: &str) -> String {
+pub(crate) fn import_by_id(kind: &str, host: &str) -> String {
     match kind {
         "server" => format!("id = jsonencode(merge({{ name = {host:?} }}, local.servers.{host}))"),
         "cluster" => "id = jsonencode({ name = \"main\", servers = local.servers })".to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn by_id(kind: &str, host: &str) -> String {
     }
 }
 
-fn by_identity(kind: &str, host: &str) -> String {
+fn import_by_identity(kind: &str, host: &str) -> String {
     match kind {
         "server" => format!("identity = merge({{ name = {host:?} }}, local.servers.{host})"),
         "cluster" => "identity = { name = \"main\", servers = jsonencode(local.servers) }".to_owned(),
@@ -66,11 +66,11 @@ fn by_identity(kind: &str, host: &str) -> String {
 }
 
 /// The private keys of the authorities, as the state has them, in the form that the provider takes.
-fn keys(terraform: &Terraform) -> Result<String> {
+fn ca_keys_hcl(terraform: &Terraform) -> Result<String> {
     let authorities = terraform.attributes("etcd_cluster.main")?["certificate_authorities"].take();
     let key = |kind: &str| {
         let key: &Value = &authorities[kind]["private_key"];
-        Ok::<_, anyhow::Error>(quoted(key.as_str().with_context(|| format!("no key for {kind}s"))?))
+        Ok::<_, anyhow::Error>(hcl_string(key.as_str().with_context(|| format!("no key for {kind}s"))?))
     };
     Ok(format!(
         "{{ main = {{ peer_private_key = {}, client_private_key = {} }} }}",
@@ -81,34 +81,34 @@ fn keys(terraform: &Terraform) -> Result<String> {
 
 #[test]
 fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
-    let lab = Builder::standard(&prefix("adopt")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("adopt")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?
-        .member(
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?
+        .with_member(
             "config",
             "{ \"quota-backend-bytes\" = \"4294967296\", \"snapshot-count\" = \"20000\" }",
         )
-        .cluster("heartbeat_interval", "150")
-        .cluster("election_timeout", "1500");
-    terraform.configure(&configuration.render())?;
+        .with_cluster("heartbeat_interval", "150")
+        .with_cluster("election_timeout", "1500");
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
-    let id = one_cluster(&lab, &HOSTS)?;
-    let configuration = configuration.provider("certificate_authorities", keys(&terraform)?);
-    let before = Fingerprint::take(&lab)?;
+    let id = assert_one_cluster(&lab, &HOSTS)?;
+    let configuration = configuration.with_provider("certificate_authorities", ca_keys_hcl(&terraform)?);
+    let before = HostFingerprints::take(&lab)?;
 
     // Another address in the configuration is no other member.
     let text = configuration
         .render()
         .replace("\"etcd_member\" \"this\"", "\"etcd_member\" \"main\"");
     let moved = "moved {\n  from = etcd_member.this\n  to = etcd_member.main\n}\n";
-    terraform.write("main.tf", &(text.clone() + moved))?;
+    terraform.write_file("main.tf", &(text.clone() + moved))?;
     let applied = terraform.apply()?;
     ensure!(applied.contains("0 added, 0 changed, 0 destroyed"), "{applied}");
-    before.unchanged(&lab)?;
+    before.assert_unchanged(&lab)?;
 
     for (what, of) in [
-        ("by ID", by_id as fn(&str, &str) -> String),
-        ("by identity", by_identity),
+        ("by ID", import_by_id as fn(&str, &str) -> String),
+        ("by identity", import_by_identity),
     ] {
         // Forgotten, and nothing else.
         let mut provider = configuration.clone().only_servers();
@@ -122,28 +122,31 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
         ];
         let removed =
             blocks.map(|from| format!("removed {{\n  from = {from}\n  lifecycle {{\n    destroy = false\n  }}\n}}\n"));
-        terraform.write("main.tf", &(provider.render() + &removed.concat()))?;
+        terraform.write_file("main.tf", &(provider.render() + &removed.concat()))?;
         terraform.apply()?;
         ensure!(terraform.state()?["values"].is_null(), "{what}: {}", terraform.state()?);
-        before.unchanged(&lab)?;
+        before.assert_unchanged(&lab)?;
 
-        terraform.write("main.tf", &(text.clone() + &imports(&lab, "etcd_member.main", of)?))?;
+        terraform.write_file(
+            "main.tf",
+            &(text.clone() + &import_blocks(&lab, "etcd_member.main", of)?),
+        )?;
         let applied = terraform.apply().context(what)?;
         ensure!(
             applied.contains("7 imported, 0 added, 0 changed, 0 destroyed"),
             "{what}: {applied}"
         );
-        terraform.write("main.tf", &text)?;
-        terraform.nothing_to_do().context(what)?;
-        before.unchanged(&lab)?;
+        terraform.write_file("main.tf", &text)?;
+        terraform.assert_empty_plan().context(what)?;
+        before.assert_unchanged(&lab)?;
     }
 
     // It is a cluster like any other from then on.
     lab.exec("b1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?
         .ok()?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    ensure!(one_cluster(&lab, &HOSTS)? == id, "it is another cluster");
+    terraform.assert_empty_plan()?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == id, "it is another cluster");
     Ok(())
 }
 
@@ -151,44 +154,46 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
-    let lab = Builder::standard(&prefix("adopt-keys")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("adopt-keys"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
-    let before = Fingerprint::take(&lab)?;
-    let keys = keys(&terraform)?;
-    terraform.forget()?;
+    let before = HostFingerprints::take(&lab)?;
+    let keys = ca_keys_hcl(&terraform)?;
+    terraform.delete_state()?;
 
-    let imports = imports(&lab, "etcd_member.this", by_id)?;
-    terraform.write("main.tf", &(configuration.render() + &imports))?;
+    let imports = import_blocks(&lab, "etcd_member.this", import_by_id)?;
+    terraform.write_file("main.tf", &(configuration.render() + &imports))?;
     let applied = terraform.apply()?;
     ensure!(
         applied.contains("7 imported, 0 added, 0 changed, 0 destroyed")
             && applied.contains("Code: authority-keys-unknown"),
         "{applied}"
     );
-    terraform.nothing_to_do()?;
-    before.unchanged(&lab)?;
+    terraform.assert_empty_plan()?;
+    before.assert_unchanged(&lab)?;
 
     // A change that needs a new certificate fails until the keys are given.
     lab.exec("a1", "rm /etc/etcd/main/pki/server.crt")?.ok()?;
-    let said = terraform.apply_fails()?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("the private key of the CA for clients is missing"),
         "{said}"
     );
-    let with_keys = configuration.provider("certificate_authorities", keys);
-    terraform.write("main.tf", &with_keys.render())?;
+    let with_keys = configuration.with_provider("certificate_authorities", keys);
+    terraform.write_file("main.tf", &with_keys.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS)?;
 
     // Importing a missing or different cluster fails.
-    terraform.forget()?;
+    terraform.delete_state()?;
     let stranger = imports.replace("\"main\"", "\"other\"");
-    terraform.write("main.tf", &(with_keys.render() + &stranger))?;
-    let said = terraform.apply_fails()?;
+    terraform.write_file("main.tf", &(with_keys.render() + &stranger))?;
+    let said = terraform.apply_expecting_failure()?;
     ensure!(
         said.contains("this provider created no cluster \"other\" there"),
         "{said}"

@@ -1,33 +1,34 @@
 //! A cluster that was imported without the keys of its CAs gets new ones, as the messages say.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use super::adoption::{by_id, imports};
+use super::adoption::{import_blocks, import_by_id};
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{member_list, on};
+use crate::harness::observe::{member_list, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
-use crate::messages::advice::{Night, THREE, command, usual};
-use crate::prefix;
+use crate::lab_prefix;
+use crate::messages::advice::{AdviceFollower, THREE_HOSTS, advised_command, config_with_short_timeouts};
 
-const ROTATION: &[&str] = &["tls.ca_rotation"];
-const REPLACE: &str = "-replace=etcd_member.this[\"b1\"]";
-const CLIENT: &str = "resource \"etcd_client_certificate\" \"app\" {\n  cluster = etcd_cluster.main\n}\n";
+const ROTATION_ADVICE: &[&str] = &["tls.ca_rotation"];
+const REPLACE_B1_OPTION: &str = "-replace=etcd_member.this[\"b1\"]";
+const CLIENT_CERTIFICATE_HCL: &str =
+    "resource \"etcd_client_certificate\" \"app\" {\n  cluster = etcd_cluster.main\n}\n";
 
-fn imported<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Night<'a>> {
-    let night = Night::after(lab, configuration)?;
+fn import_without_ca_keys<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<AdviceFollower<'a>> {
+    let night = AdviceFollower::with_cluster(lab, configuration)?;
     let terraform = &night.terraform;
-    terraform.forget()?;
-    terraform.write("import.tf", &imports(lab, "etcd_member.this", by_id)?)?;
+    terraform.delete_state()?;
+    terraform.write_file("import.tf", &import_blocks(lab, "etcd_member.this", import_by_id)?)?;
     terraform
-        .coded("apply", &[])?
-        .warned("authority-keys-unknown", ROTATION)?;
-    terraform.write("import.tf", "")?;
+        .run_with_codes("apply", &[])?
+        .expect_warning("authority-keys-unknown", ROTATION_ADVICE)?;
+    terraform.write_file("import.tf", "")?;
     Ok(night)
 }
 
 /// Gives a client on a1 the files of the `etcd_client_certificate`.
-fn hand_out(night: &Night<'_>) -> Result<()> {
+fn install_client_certificate(night: &AdviceFollower<'_>) -> Result<()> {
     let issued = night.terraform.attributes("etcd_client_certificate.app")?;
     for name in ["ca_pem", "certificate_pem", "private_key_pem"] {
         let pem = issued[name].as_str().context(name)?;
@@ -36,97 +37,119 @@ fn hand_out(night: &Night<'_>) -> Result<()> {
     Ok(())
 }
 
-fn client_connects(lab: &Lab) -> Result<()> {
+fn assert_client_connects(lab: &Lab) -> Result<()> {
     let curl = "cd /root; curl -sSf --cacert ca_pem --cert certificate_pem --key private_key_pem https://127.0.0.1:2379/version";
-    on(lab, "a1", curl).map(drop)
+    run_on(lab, "a1", curl).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
-    let lab = Builder::standard(&prefix("lost-keys")).only(&THREE).up()?;
-    let configuration = usual(&lab, &THREE)?;
-    let night = imported(&lab, &configuration)?;
+    let lab = LabSpec::standard(&lab_prefix("lost-keys"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let configuration = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
+    let night = import_without_ca_keys(&lab, &configuration)?;
     let terraform = &night.terraform;
     let member = "etcd_member.this[\"b1\"]";
 
     terraform
-        .coded("apply", &[REPLACE])?
-        .refused("authority-keys-missing", ROTATION)?;
+        .run_with_codes("apply", &[REPLACE_B1_OPTION])?
+        .expect_refusal("authority-keys-missing", ROTATION_ADVICE)?;
     terraform.run(&["taint", member])?.ok()?;
     terraform
-        .coded("plan", &[])?
-        .refused("authority-keys-missing", &["terraform untaint"])?;
-    terraform.coded("plan", &["-destroy"])?.ok()?;
+        .run_with_codes("plan", &[])?
+        .expect_refusal("authority-keys-missing", &["terraform untaint"])?;
+    terraform.run_with_codes("plan", &["-destroy"])?.expect_success()?;
     terraform.run(&["untaint", member])?.ok()?;
     ensure!(member_list(&lab, "a1")?.len() == 3, "b1 has left");
 
     // A key that only the apply knows may be the right one.
     let later = "terraform_data.later.output";
     let keys = format!("{{ main = {{ peer_private_key = {later}, client_private_key = {later} }} }}");
-    let unknown = configuration.clone().provider("certificate_authorities", keys);
+    let unknown = configuration.clone().with_provider("certificate_authorities", keys);
     let source = "resource \"terraform_data\" \"later\" {\n  input = \"key\"\n}\n";
-    terraform.write("main.tf", &(unknown.render() + source))?;
-    terraform.coded("plan", &[REPLACE])?.ok()?;
+    terraform.write_file("main.tf", &(unknown.render() + source))?;
+    terraform
+        .run_with_codes("plan", &[REPLACE_B1_OPTION])?
+        .expect_success()?;
 
     // A member that continues with its own data and certificates needs no key.
-    terraform.write("main.tf", &configuration.render())?;
+    terraform.write_file("main.tf", &configuration.render())?;
     terraform.run(&["state", "rm", member])?.ok()?;
     terraform.apply()?;
 
-    terraform.write("client.tf", CLIENT)?;
-    night.refused(&configuration, ROTATION)?;
-    let rotated = configuration.cluster("tls", "{ ca_rotation = \"2\" }");
-    terraform.write("main.tf", &rotated.render())?;
+    terraform.write_file("client.tf", CLIENT_CERTIFICATE_HCL)?;
+    night.assert_refused(&configuration, ROTATION_ADVICE)?;
+    let rotated = configuration.with_cluster("tls", "{ ca_rotation = \"2\" }");
+    terraform.write_file("main.tf", &rotated.render())?;
     terraform.apply().context("step 1")?;
-    hand_out(&night)?;
-    client_connects(&lab).context("after step 1")?;
+    install_client_certificate(&night)?;
+    assert_client_connects(&lab).context("after step 1")?;
     for step in [2, 3] {
         terraform.apply().with_context(|| format!("step {step}"))?;
-        client_connects(&lab).with_context(|| format!("after step {step}"))?;
+        assert_client_connects(&lab).with_context(|| format!("after step {step}"))?;
     }
-    terraform.coded("apply", &[REPLACE])?.ok()?;
-    night.is_whole(&THREE)
+    terraform
+        .run_with_codes("apply", &[REPLACE_B1_OPTION])?
+        .expect_success()?;
+    night.assert_cluster_intact(&THREE_HOSTS)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
-    let lab = Builder::standard(&prefix("lost-both")).only(&THREE).up()?;
+    let lab = LabSpec::standard(&lab_prefix("lost-both"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
     // Without this lifetime the certificates are due for a renewal, which must not stop the first step.
-    let short_lived = usual(&lab, &THREE)?.cluster("tls", "{ certificate_lifetime = \"30d\" }");
-    let night = imported(&lab, &short_lived)?;
+    let short_lived =
+        config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_cluster("tls", "{ certificate_lifetime = \"30d\" }");
+    let night = import_without_ca_keys(&lab, &short_lived)?;
     let terraform = &night.terraform;
-    let rotated = |hosts: &[&str]| anyhow::Ok(usual(&lab, hosts)?.cluster("tls", "{ ca_rotation = \"2\" }"));
-    terraform.write("main.tf", &rotated(&THREE)?.render())?;
-    terraform.coded("apply", &["-target=etcd_cluster.main"])?.ok()?;
+    let rotated = |hosts: &[&str]| {
+        anyhow::Ok(config_with_short_timeouts(&lab, hosts)?.with_cluster("tls", "{ ca_rotation = \"2\" }"))
+    };
+    terraform.write_file("main.tf", &rotated(&THREE_HOSTS)?.render())?;
+    terraform
+        .run_with_codes("apply", &["-target=etcd_cluster.main"])?
+        .expect_success()?;
 
     reinstall(&lab, "c1", HostKey::Kept)?;
     terraform
-        .coded("plan", &[])?
-        .refused("authority-keys-missing", ROTATION)?;
-    let (said, _) = night.refused(&rotated(&THREE[..2])?, &["server-removal-member-listed"])?;
-    on(&lab, "a1", command(&said, "$(dirname")?)?;
+        .run_with_codes("plan", &[])?
+        .expect_refusal("authority-keys-missing", ROTATION_ADVICE)?;
+    let (said, _) = night.assert_refused(&rotated(&THREE_HOSTS[..2])?, &["server-removal-member-listed"])?;
+    run_on(&lab, "a1", advised_command(&said, "$(dirname")?)?;
     for time in 1..=3 {
         terraform.apply().with_context(|| format!("apply {time}"))?;
     }
-    night.leads_out(&rotated(&THREE)?, &THREE)
+    night.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_lost_a_certificate_comes_back_after_the_rotation() -> Result<()> {
-    let lab = Builder::standard(&prefix("lost-leaf")).only(&THREE).up()?;
-    let night = imported(&lab, &usual(&lab, &THREE)?)?;
-    on(&lab, "c1", "rm /etc/etcd/main/pki/*")?;
-    night.refused(&usual(&lab, &THREE)?, ROTATION)?;
+    let lab = LabSpec::standard(&lab_prefix("lost-leaf"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let night = import_without_ca_keys(&lab, &config_with_short_timeouts(&lab, &THREE_HOSTS)?)?;
+    run_on(&lab, "c1", "rm /etc/etcd/main/pki/*")?;
+    night.assert_refused(&config_with_short_timeouts(&lab, &THREE_HOSTS)?, ROTATION_ADVICE)?;
 
-    night.terraform.write("main.tf", &usual(&lab, &THREE[..2])?.render())?;
+    night.terraform.write_file(
+        "main.tf",
+        &config_with_short_timeouts(&lab, &THREE_HOSTS[..2])?.render(),
+    )?;
     night.terraform.apply().context("without c1")?;
-    let rotated = |hosts: &[&str]| anyhow::Ok(usual(&lab, hosts)?.cluster("tls", "{ ca_rotation = \"2\" }"));
-    night.terraform.write("main.tf", &rotated(&THREE[..2])?.render())?;
+    let rotated = |hosts: &[&str]| {
+        anyhow::Ok(config_with_short_timeouts(&lab, hosts)?.with_cluster("tls", "{ ca_rotation = \"2\" }"))
+    };
+    night
+        .terraform
+        .write_file("main.tf", &rotated(&THREE_HOSTS[..2])?.render())?;
     for step in 1..=3 {
         night.terraform.apply().with_context(|| format!("step {step}"))?;
     }
-    night.leads_out(&rotated(&THREE)?, &THREE)
+    night.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }

@@ -2,7 +2,7 @@
 
 mod adopted_options;
 pub(crate) mod adoption;
-mod going_back;
+mod failed_adoption;
 mod installers;
 mod kept_adoption;
 mod lost_keys;

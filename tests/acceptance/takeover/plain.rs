@@ -9,16 +9,16 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::extent::Extent;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster, status};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::extent::TestExtent;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, member_status, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 use crate::scripts::flows::{ADOPT, Recording};
 use crate::security::user_cas::make_user_cas;
 
@@ -30,28 +30,28 @@ pub(crate) enum PlainSetup {
     /// As Debian's package does, but for where its program lies: options in the environment, no TLS.
     Debian,
     /// A hand-written unit and configuration file, TLS, and the data right in `/var/lib/etcd`.
-    Own,
+    HandWrittenTls,
     /// The same with one authority for peers and clients.
     HandWrittenSingleCa,
 }
 
 impl PlainSetup {
-    fn service(self) -> &'static str {
+    fn unit_name(self) -> &'static str {
         match self {
             Self::Debian => "etcd.service",
-            Self::Own | Self::HandWrittenSingleCa => "kv-store.service",
+            Self::HandWrittenTls | Self::HandWrittenSingleCa => "kv-store.service",
         }
     }
 
     fn scheme(self) -> &'static str {
         match self {
             Self::Debian => "http",
-            Self::Own | Self::HandWrittenSingleCa => "https",
+            Self::HandWrittenTls | Self::HandWrittenSingleCa => "https",
         }
     }
 
     /// Its unit but for the program, and the place of its options.
-    fn files(self) -> (&'static str, &'static str) {
+    fn unit_and_options_path(self) -> (&'static str, &'static str) {
         match self {
             Self::Debian => (
                 "[Unit]\nDescription=etcd - highly-available key value store\nAfter=network.target\n[Service]\nType=notify\n\
@@ -59,7 +59,7 @@ impl PlainSetup {
                  LimitNOFILE=65536\n[Install]\nWantedBy=multi-user.target\n",
                 "/etc/default/etcd",
             ),
-            Self::Own | Self::HandWrittenSingleCa => (
+            Self::HandWrittenTls | Self::HandWrittenSingleCa => (
                 "[Service]\nExecStart=/opt/etcd/VERSION/etcd --config-file /etc/kv-store.yaml\nRestart=always\n\
                  [Install]\nWantedBy=multi-user.target\n",
                 "/etc/kv-store.yaml",
@@ -67,7 +67,7 @@ impl PlainSetup {
         }
     }
 
-    fn options(self, host: &str, address: &str, initial: &str) -> String {
+    fn render_options(self, host: &str, address: &str, initial: &str) -> String {
         match self {
             Self::Debian => format!(
                 "ETCD_NAME=n-{host}\nETCD_DATA_DIR=/var/lib/etcd/default\nETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380\n\
@@ -75,7 +75,7 @@ impl PlainSetup {
                  ETCD_ADVERTISE_CLIENT_URLS=http://{address}:2379\nETCD_INITIAL_CLUSTER={initial}\n\
                  ETCD_INITIAL_CLUSTER_TOKEN=plain\nETCD_SNAPSHOT_COUNT=20000\n"
             ),
-            Self::Own | Self::HandWrittenSingleCa => format!(
+            Self::HandWrittenTls | Self::HandWrittenSingleCa => format!(
                 "name: n-{host}\ndata-dir: /var/lib/etcd\nlisten-peer-urls: https://0.0.0.0:2380\n\
                  listen-client-urls: https://0.0.0.0:2379\ninitial-advertise-peer-urls: https://{address}:2380\n\
                  advertise-client-urls: https://{address}:2379\ninitial-cluster: {initial}\nsnapshot-count: 20000\n\
@@ -89,17 +89,17 @@ impl PlainSetup {
 }
 
 /// Where the member on a host is reached by all others.
-fn public(lab: &Lab, host: &str) -> Result<String> {
+fn public_address(lab: &Lab, host: &str) -> Result<String> {
     Ok(lab.public_address(host)?.context("no public address")?.to_string())
 }
 
 /// A certificate for the host's addresses, and for both directions, from the authority `peer` or `client` in the folder. In PEM, with its
 /// key.
-fn issue(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(String, String)> {
+fn issue_certificate(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(String, String)> {
     let (certificate, key) = (folder.join("issued.crt"), folder.join("issued.key"));
     let addresses = format!(
         "subjectAltName=IP:{},IP:{},IP:127.0.0.1,DNS:{host}.old.example",
-        public(lab, host)?,
+        public_address(lab, host)?,
         lab.private_address(host)?
     );
     let made = Command::new("openssl")
@@ -140,7 +140,13 @@ fn issue(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(Strin
 
 /// A cluster of members named `n-<host>` on these hosts, with the addresses that all of them are reached by. The authorities lie in
 /// `folder`.
-pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup, folder: &Path) -> Result<()> {
+pub(crate) fn create_plain_cluster(
+    lab: &Lab,
+    hosts: &[&str],
+    version: &str,
+    kind: PlainSetup,
+    folder: &Path,
+) -> Result<()> {
     if kind == PlainSetup::HandWrittenSingleCa {
         for ending in ["crt", "key"] {
             fs::copy(
@@ -151,21 +157,30 @@ pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup, f
     }
     let initial: Result<Vec<String>> = hosts
         .iter()
-        .map(|host| Ok(format!("n-{host}={}://{}:2380", kind.scheme(), public(lab, host)?)))
+        .map(|host| {
+            Ok(format!(
+                "n-{host}={}://{}:2380",
+                kind.scheme(),
+                public_address(lab, host)?
+            ))
+        })
         .collect();
     let initial = initial?.join(",");
     for host in hosts {
-        let (unit, place) = kind.files();
+        let (unit, place) = kind.unit_and_options_path();
         let mut files = vec![
-            (place.to_owned(), kind.options(host, &public(lab, host)?, &initial)),
             (
-                format!("/etc/systemd/system/{}", kind.service()),
+                place.to_owned(),
+                kind.render_options(host, &public_address(lab, host)?, &initial),
+            ),
+            (
+                format!("/etc/systemd/system/{}", kind.unit_name()),
                 unit.replace("VERSION", version),
             ),
         ];
         if kind != PlainSetup::Debian {
             for authority in ["peer", "client"] {
-                let (certificate, key) = issue(lab, host, folder, authority)?;
+                let (certificate, key) = issue_certificate(lab, host, folder, authority)?;
                 let trusted = fs::read_to_string(folder.join(format!("{authority}.crt")))?;
                 files.push((format!("/etc/kv-pki/{authority}.crt"), certificate));
                 files.push((format!("/etc/kv-pki/{authority}.key"), key));
@@ -181,21 +196,23 @@ pub(crate) fn make(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup, f
         if kind != PlainSetup::Debian {
             script.push_str("rmdir /var/lib/etcd/default; cp /etc/kv-pki/client.* /etc/plain-client/\ncp /etc/kv-pki/client-ca.crt /etc/plain-client/ca.crt\n");
         }
-        let _ = write!(script, "systemctl enable --now --no-block {}", kind.service());
+        let _ = write!(script, "systemctl enable --now --no-block {}", kind.unit_name());
         lab.exec(host, &script)?.ok()?;
     }
-    eventually("the plain cluster answers", || Ok(one_cluster(lab, hosts).is_ok()))
+    eventually("the plain cluster answers", || {
+        Ok(assert_one_cluster(lab, hosts).is_ok())
+    })
 }
 
 /// Import blocks for everything, by identity or by ID.
-pub(crate) fn imports(lab: &Lab, hosts: &[&str], kind: PlainSetup, by_id: bool) -> Result<String> {
+pub(crate) fn import_blocks(lab: &Lab, hosts: &[&str], kind: PlainSetup, by_id: bool) -> Result<String> {
     let mut text = String::from("locals {\n  existing = {\n");
     for host in hosts {
         let (network, private) = (lab.spec().site_of(host)?, lab.private_address(host)?);
         let _ = writeln!(
             text,
             "    {host} = {{ network = \"{network}\", private_address = \"{private}\", public_address = \"{}\" }}",
-            public(lab, host)?
+            public_address(lab, host)?
         );
     }
     text.push_str("  }\n}\n");
@@ -212,20 +229,20 @@ pub(crate) fn imports(lab: &Lab, hosts: &[&str], kind: PlainSetup, by_id: bool) 
         block(format!("etcd_server.{host}"), server.clone(), server);
         let member = format!(
             "{{ cluster = \"main\", server = {host:?}, servers = SERVERS, adopted_from = {:?} }}",
-            kind.service()
+            kind.unit_name()
         );
         block(format!("etcd_member.this[{host:?}]"), member.clone(), member);
     }
     let cluster = format!(
         "{{ name = \"main\", servers = SERVERS, adopted_from = {:?} }}",
-        kind.service()
+        kind.unit_name()
     );
     block("etcd_cluster.main".to_owned(), cluster.clone(), cluster);
     Ok(text)
 }
 
 /// All members vote, under their old IDs, and by their names as peer URLs; and nothing runs under the old service or would at a boot.
-pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: PlainSetup) -> Result<()> {
+pub(crate) fn assert_adopted(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: PlainSetup) -> Result<()> {
     let listed = member_list(lab, hosts[0])?;
     ensure!(
         listed.iter().map(|one| one.id).collect::<BTreeSet<_>>() == *ids,
@@ -236,10 +253,10 @@ pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: Pla
         ensure!(
             listed
                 .iter()
-                .any(|one| one.name == *host && one.peer_urls == [url.clone()] && !one.learner),
+                .any(|one| one.name == *host && one.peer_urls == [url.clone()] && !one.is_learner),
             "{host} is not listed by {url}: {listed:?}"
         );
-        let service = kind.service();
+        let service = kind.unit_name();
         let services = format!(
             "systemctl is-active etcd-main; systemctl is-active {service}; systemctl is-enabled {service}; ls /etc/etcd/main/adopting"
         );
@@ -250,76 +267,90 @@ pub(crate) fn by_names(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: Pla
 }
 
 /// The configuration that takes such a cluster over; the authorities lie in Terraform's folder.
-pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup) -> Result<Configuration> {
-    let configuration = Configuration::new(lab, hosts, version)?.member("config", "{ \"snapshot-count\" = \"20000\" }");
+pub(crate) fn adoption_config(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup) -> Result<Configuration> {
+    let configuration =
+        Configuration::new(lab, hosts, version)?.with_member("config", "{ \"snapshot-count\" = \"20000\" }");
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";
     Ok(match kind {
         PlainSetup::Debian => configuration
-            .cluster("tls", "{ enabled = false }")
-            .cluster("advertise_to_clients", "\"names\""),
-        PlainSetup::Own => configuration
-            .cluster(
+            .with_cluster("tls", "{ enabled = false }")
+            .with_cluster("advertise_to_clients", "\"names\""),
+        PlainSetup::HandWrittenTls => configuration
+            .with_cluster(
                 "tls",
                 "{ peer_ca_certificate = file(\"peer.crt\"), client_ca_certificate = file(\"client.crt\") }",
             )
-            .provider("certificate_authorities", keys),
-        PlainSetup::HandWrittenSingleCa => configuration.provider("certificate_authorities", keys),
+            .with_provider("certificate_authorities", keys),
+        PlainSetup::HandWrittenSingleCa => configuration.with_provider("certificate_authorities", keys),
     })
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_is_taken_over_by_identity() -> Result<()> {
-    taken_over("plain-36", "3.6.16", PlainSetup::Debian, false, Extent::Full)
+    check_adoption("plain-36", "3.6.16", PlainSetup::Debian, false, TestExtent::Full)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
-    taken_over("plain-35", "3.5.30", PlainSetup::Debian, true, Extent::Full)
+    check_adoption("plain-35", "3.5.30", PlainSetup::Debian, true, TestExtent::Full)
 }
 
 #[test]
 fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
-    taken_over("plain-tls", CHOSEN, PlainSetup::Own, false, Extent::Core)
+    check_adoption(
+        "plain-tls",
+        TESTED_ETCD_VERSION,
+        PlainSetup::HandWrittenTls,
+        false,
+        TestExtent::Core,
+    )
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
-    taken_over("plain-tls-whole", CHOSEN, PlainSetup::Own, false, Extent::Full)
+    check_adoption(
+        "plain-tls-whole",
+        TESTED_ETCD_VERSION,
+        PlainSetup::HandWrittenTls,
+        false,
+        TestExtent::Full,
+    )
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_4_with_one_ca_is_taken_over() -> Result<()> {
-    taken_over(
+    check_adoption(
         "plain-tls-34",
         "3.4.23",
         PlainSetup::HandWrittenSingleCa,
         true,
-        Extent::Full,
+        TestExtent::Full,
     )
 }
 
-fn taken_over(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: Extent) -> Result<()> {
+fn check_adoption(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: TestExtent) -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix(name))
-        .only(extent.pick(&HOSTS[..], &four[..]))
-        .up()?;
+    let lab = LabSpec::standard(&lab_prefix(name))
+        .only_hosts(extent.pick(&HOSTS[..], &four[..]))
+        .start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let recording = Recording::start(&mut terraform)?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, version, kind, &terraform.work())?;
-    let cluster = one_cluster(&lab, &HOSTS)?;
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(&lab, &HOSTS, version, kind, &terraform.work_dir())?;
+    let cluster = assert_one_cluster(&lab, &HOSTS)?;
     let ids: BTreeSet<u64> = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
-    ctl(&lab, "a1", "put before all-that")?;
+    run_etcdctl(&lab, "a1", "put before all-that")?;
     // The members write meanwhile.
-    let hosts = || Ok::<_, anyhow::Error>(Fingerprint::take(&lab)?.without(|line| line.contains("/var/lib/etcd/")));
+    let hosts =
+        || Ok::<_, anyhow::Error>(HostFingerprints::take(&lab)?.without_lines(|line| line.contains("/var/lib/etcd/")));
     let before = hosts()?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
-    if kind == PlainSetup::Own {
+    if kind == PlainSetup::HandWrittenTls {
         // root runs it, and nothing can be executed where root's own data is.
         lab.exec(
             "a1",
@@ -327,8 +358,8 @@ fn taken_over(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: 
         )?
         .ok()?;
     }
-    let text = configuration(&lab, &HOSTS, version, kind)?.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, kind, by_id)?))?;
+    let text = adoption_config(&lab, &HOSTS, version, kind)?.render();
+    terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, kind, by_id)?))?;
     // The import and the plan look, and nothing else; and the plan says what is to come.
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let scheme = kind.scheme();
@@ -337,7 +368,7 @@ fn taken_over(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: 
         format!("\"{scheme}://203.0.113.11:2380\" -> \"{scheme}://a1.main.etcd.internal:2380\""),
         format!(
             "- \"{}\" = \"not-adopted: this service still runs the member, which has not been adopted yet\" -> null",
-            kind.service()
+            kind.unit_name()
         ),
     ] {
         ensure!(planned.contains(&says), "the plan does not say {says}:\n{planned}");
@@ -369,26 +400,26 @@ fn taken_over(name: &str, version: &str, kind: PlainSetup, by_id: bool, extent: 
             .ok()?;
         ensure!(open.is_empty(), "{host}: other users have a way to the data: {open}");
     }
-    terraform.write("main.tf", &text)?;
-    terraform.nothing_to_do()?;
+    terraform.write_file("main.tf", &text)?;
+    terraform.assert_empty_plan()?;
     let written = writer.stop()?;
     eprintln!("etcd {version} with {scheme} adopted in {took:.1?}; {written}");
-    written.nothing_lost()?;
-    ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
-    ensure!(ctl(&lab, "c1", "get before --print-value-only")?.trim() == "all-that");
-    by_names(&lab, &HOSTS, &ids, kind)?;
+    written.assert_nothing_lost()?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
+    ensure!(run_etcdctl(&lab, "c1", "get before --print-value-only")?.trim() == "all-that");
+    assert_adopted(&lab, &HOSTS, &ids, kind)?;
     for host in HOSTS {
-        ensure!(status(&lab, host)?.version == version);
+        ensure!(member_status(&lab, host)?.version == version);
     }
-    if extent == Extent::Core {
+    if extent == TestExtent::Core {
         return recording.compare(&lab, &[ADOPT]);
     }
 
     // A cluster like any other from then on: it grows.
-    terraform.write("main.tf", &configuration(&lab, &four, version, kind)?.render())?;
+    terraform.write_file("main.tf", &adoption_config(&lab, &four, version, kind)?.render())?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     let grown = member_list(&lab, "a1")?;
-    ensure!(grown.len() == 4 && grown.iter().all(|one| !one.learner), "{grown:?}");
+    ensure!(grown.len() == 4 && grown.iter().all(|one| !one.is_learner), "{grown:?}");
     Ok(())
 }

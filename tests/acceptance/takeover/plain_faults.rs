@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Lab, LabSpec};
 
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::fingerprint::Fingerprint;
-use crate::harness::outside::{ctl, eventually, member_list, one_cluster};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::fingerprint::HostFingerprints;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 use crate::security::user_cas::make_user_cas;
-use crate::takeover::plain::{HOSTS, PlainSetup, by_names, configuration, imports, make};
+use crate::takeover::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
 
-const VERSION: &str = CHOSEN;
-const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 
 /// All that isn't the members' own.
-fn hosts(lab: &Lab) -> Result<Fingerprint> {
-    Ok(Fingerprint::take(lab)?.without(|line| line.contains("/var/lib/etcd/")))
+fn fingerprints_without_data(lab: &Lab) -> Result<HostFingerprints> {
+    Ok(HostFingerprints::take(lab)?.without_lines(|line| line.contains("/var/lib/etcd/")))
 }
 
 fn file_exists(lab: &Lab, host: &str, file: &str) -> Result<bool> {
@@ -27,9 +27,9 @@ fn file_exists(lab: &Lab, host: &str, file: &str) -> Result<bool> {
 }
 
 /// An import with these blocks is refused in these words, and changes nothing.
-fn refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
-    terraform.write("main.tf", text)?;
-    let said = terraform.apply_fails()?;
+fn assert_import_refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
+    terraform.write_file("main.tf", text)?;
+    let said = terraform.apply_expecting_failure()?;
     for word in words {
         ensure!(said.contains(word), "not said: {word}\n{said}");
     }
@@ -38,27 +38,27 @@ fn refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
-    let lab = Builder::standard(&prefix("plain-no")).only(&HOSTS).up()?;
+fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("plain-no")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, PlainSetup::Debian, &terraform.work())?;
-    let configured = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.render();
-    let imports_of = |hosts: &[&str]| imports(&lab, hosts, PlainSetup::Debian, true);
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
+    let configured = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian)?.render();
+    let imports_of = |hosts: &[&str]| import_blocks(&lab, hosts, PlainSetup::Debian, true);
     let imports = imports_of(&HOSTS)?;
     let whole = configured.clone() + &imports;
-    terraform.configure(&whole)?;
-    let before = hosts(&lab)?;
+    terraform.write_config_and_init(&whole)?;
+    let before = fingerprints_without_data(&lab)?;
 
     let other = whole.replace("etcd.service", "none.service");
-    refused(&terraform, &other, &["Server a1: there is no service none.service."])?;
+    assert_import_refused(&terraform, &other, &["Server a1: there is no service none.service."])?;
     let ours = whole.replace("etcd.service", "etcd-main");
-    refused(&terraform, &ours, &["would also be called etcd-main.service"])?;
+    assert_import_refused(&terraform, &ours, &["would also be called etcd-main.service"])?;
     let found = whole.replace("advertise_to_clients = \"names\"", "");
-    refused(&terraform, &found, &["Code: advertised-public-without-tls"])?;
+    assert_import_refused(&terraform, &found, &["Code: advertised-public-without-tls"])?;
     // Where the service could not see it.
-    let hidden = whole.replace(&format!("\"/opt/etcd/{VERSION}\""), "\"/root/etcd\"");
-    refused(
+    let hidden = whole.replace(&format!("\"/opt/etcd/{ETCD_VERSION}\""), "\"/root/etcd\"");
+    assert_import_refused(
         &terraform,
         &hidden,
         &["is in /root, which the member's service can't see"],
@@ -68,14 +68,14 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         "peer_port = 2390, private_address = \"192.168.7.31\"",
     );
     let port = configured.clone() + &elsewhere;
-    refused(
+    assert_import_refused(
         &terraform,
         &port,
         &["Server c1: the member listens for peers on port 2380, but the server's peer_port is 2390."],
     )?;
     let two = ["a1", "b1"];
-    let fewer = configuration(&lab, &two, VERSION, PlainSetup::Debian)?.render() + &imports_of(&two)?;
-    refused(
+    let fewer = adoption_config(&lab, &two, ETCD_VERSION, PlainSetup::Debian)?.render() + &imports_of(&two)?;
+    assert_import_refused(
         &terraform,
         &fewer,
         &[
@@ -84,8 +84,8 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         ],
     )?;
     // The plan says it, with everything else.
-    let newer = whole.replace(VERSION, "3.7.3");
-    refused(
+    let newer = whole.replace(ETCD_VERSION, "3.7.3");
+    assert_import_refused(
         &terraform,
         &newer,
         &[
@@ -93,12 +93,15 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
             "`version` set to a release of 3.6",
         ],
     )?;
-    ensure!(hosts(&lab)? == before, "a refusal changed something");
+    ensure!(
+        fingerprints_without_data(&lab)? == before,
+        "a refusal changed something"
+    );
 
-    ctl(&lab, "a1", "user add root:secret")?;
-    ctl(&lab, "a1", "user grant-role root root")?;
-    ctl(&lab, "a1", "auth enable")?;
-    refused(
+    run_etcdctl(&lab, "a1", "user add root:secret")?;
+    run_etcdctl(&lab, "a1", "user grant-role root root")?;
+    run_etcdctl(&lab, "a1", "auth enable")?;
+    assert_import_refused(
         &terraform,
         &whole,
         &[
@@ -106,26 +109,26 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
             "the provider has no certificate for the user root",
         ],
     )?;
-    ctl(&lab, "a1", "--user root:secret auth disable")?;
+    run_etcdctl(&lab, "a1", "--user root:secret auth disable")?;
 
-    let added = ctl(
+    let added = run_etcdctl(
         &lab,
         "a1",
         "member add --learner new --peer-urls=http://203.0.113.99:2380",
     )?;
-    refused(
+    assert_import_refused(
         &terraform,
         &whole,
         &["(never started, http://203.0.113.99:2380) that runs on none of these servers"],
     )?;
     let id = added.split_whitespace().nth(1).context("no ID")?;
-    ctl(&lab, "a1", &format!("member remove {id}"))?;
+    run_etcdctl(&lab, "a1", &format!("member remove {id}"))?;
 
     // A process can name any folder. etcd exits if it can't enter its own when it purges old files.
     lab.exec("c1", "chmod g+rwx /var/lib/etcd/*/member")?.ok()?;
     let owned_by = |user: &str| lab.exec("c1", &format!("chown {user} /var/lib/etcd/*/member"))?.ok();
     owned_by("nobody")?;
-    refused(
+    assert_import_refused(
         &terraform,
         &whole,
         &["data directory is not owned by the user that runs etcd"],
@@ -133,7 +136,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     owned_by("etcd")?;
 
     lab.exec("c1", "systemctl stop etcd")?.ok()?;
-    refused(
+    assert_import_refused(
         &terraform,
         &whole,
         &["Server c1: the service etcd.service does not run."],
@@ -142,10 +145,10 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     // etcd purges old raft snapshots and segments of its log, and allocates the next segment.
     let is_purged =
         |line: &str| line.contains("/member/") && [".snap", ".wal", ".tmp"].iter().any(|end| line.contains(end));
-    let before = Fingerprint::take(&lab)?.without(is_purged);
+    let before = HostFingerprints::take(&lab)?.without_lines(is_purged);
 
     // Imported but not adopted: the provider destroys nothing, and touches no member whose service is stopped.
-    terraform.write("main.tf", &whole)?;
+    terraform.write_file("main.tf", &whole)?;
     for (address, id) in import_ids(&lab)? {
         terraform
             .run(&["import", "-input=false", "-no-color", &address, &id])?
@@ -157,11 +160,12 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         "{said:?}"
     );
     before
-        .unchanged_but_for(&lab, is_purged)
+        .assert_unchanged_except(&lab, is_purged)
         .context("after a refused destroy")?;
     lab.exec("c1", "systemctl stop etcd")?.ok()?;
-    let short = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.member("timeouts", "{ update = \"15s\" }");
-    refused(
+    let short = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian)?
+        .with_member("timeouts", "{ update = \"15s\" }");
+    assert_import_refused(
         &terraform,
         &short.render(),
         &[
@@ -170,8 +174,8 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         ],
     )?;
     // Its service is still the one that has it, so no delete takes it for gone.
-    let two_members = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.members_on(&["a1", "b1"]);
-    refused(&terraform, &two_members.render(), &["Member c1 was not adopted yet"])?;
+    let two_members = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian)?.members_on(&["a1", "b1"]);
+    assert_import_refused(&terraform, &two_members.render(), &["Member c1 was not adopted yet"])?;
     ensure!(member_list(&lab, "a1")?.len() == 3, "its member was removed");
     for host in HOSTS {
         // The cluster's names are written before its members are asked.
@@ -188,22 +192,22 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         "cp /etc/nsswitch.conf /root; sed -i 's/^hosts:.*/hosts: dns/' /etc/nsswitch.conf",
     )?
     .ok()?;
-    refused(
+    assert_import_refused(
         &terraform,
         &configured,
         &["was adopted, but its peer URL stays http://203.0.113", "on c1 the name"],
     )?;
-    one_cluster(&lab, &HOSTS)?;
+    assert_one_cluster(&lab, &HOSTS)?;
     lab.exec("c1", "mv /root/nsswitch.conf /etc/nsswitch.conf")?.ok()?;
-    terraform.write("main.tf", &configured)?;
+    terraform.write_file("main.tf", &configured)?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS)?;
 
     // Its state lost, it is imported like any cluster of this provider's.
-    terraform.forget()?;
+    terraform.delete_state()?;
     let again = imports.replace(", adopted_from = \"etcd.service\"", "");
-    terraform.write("main.tf", &(configured + &again))?;
+    terraform.write_file("main.tf", &(configured + &again))?;
     let applied = terraform.apply()?;
     ensure!(
         applied.contains("7 imported, 0 added, 0 changed, 0 destroyed"),
@@ -215,20 +219,23 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
-    let lab = Builder::standard(&prefix("plain-lost")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("plain-lost"))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, PlainSetup::Debian, &terraform.work())?;
-    let configured = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.render();
-    terraform.configure(&configured)?;
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
+    let configured = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian)?.render();
+    terraform.write_config_and_init(&configured)?;
     for (address, id) in import_ids(&lab)? {
         terraform
             .run(&["import", "-input=false", "-no-color", &address, &id])?
             .ok()?;
     }
     lab.exec("c1", "systemctl stop etcd; rm -rf /var/lib/etcd/*")?.ok()?;
-    let short = configuration(&lab, &HOSTS, VERSION, PlainSetup::Debian)?.member("timeouts", "{ update = \"15s\" }");
-    refused(
+    let short = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::Debian)?
+        .with_member("timeouts", "{ update = \"15s\" }");
+    assert_import_refused(
         &terraform,
         &short.render(),
         &[
@@ -238,18 +245,21 @@ fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     )?;
     let lost = member_list(&lab, "a1")?.into_iter().find(|one| one.name.contains("c1"));
     let lost = lost.context("c1 has no member")?;
-    ctl(&lab, "a1", &format!("member remove {:x}", lost.id))?;
+    run_etcdctl(&lab, "a1", &format!("member remove {:x}", lost.id))?;
     terraform.run(&["state", "rm", "etcd_member.this[\"c1\"]"])?.ok()?;
     lab.exec("c1", "systemctl disable etcd")?.ok()?;
-    terraform.write("main.tf", &configured)?;
+    terraform.write_file("main.tf", &configured)?;
     let plan = terraform.run(&["plan", "-no-color"])?.ok()?;
     ensure!(!plan.contains("Code: no-quorum"), "{plan}");
-    let said = terraform.apply_fails()?;
-    lab.exec("c1", crate::messages::advice::between(&said, "If not, run `", "`")?)?
-        .ok()?;
+    let said = terraform.apply_expecting_failure()?;
+    lab.exec(
+        "c1",
+        crate::messages::advice::text_between(&said, "If not, run `", "`")?,
+    )?
+    .ok()?;
     terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS).map(drop)
+    terraform.assert_empty_plan()?;
+    assert_one_cluster(&lab, &HOSTS).map(drop)
 }
 
 /// The addresses of all resources, and the IDs that `terraform import` takes.
@@ -280,15 +290,22 @@ pub(crate) fn import_ids(lab: &Lab) -> Result<Vec<(String, String)>> {
 /// goes on from there, and nothing is lost.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
-    let lab = Builder::standard(&prefix("plain-cut")).only(&HOSTS).up()?;
+fn an_adoption_continues_wherever_it_was_interrupted() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("plain-cut")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make_user_cas(&terraform.work())?;
-    make(&lab, &HOSTS, VERSION, PlainSetup::Own, &terraform.work())?;
-    let cluster = one_cluster(&lab, &HOSTS)?;
+    make_user_cas(&terraform.work_dir())?;
+    create_plain_cluster(
+        &lab,
+        &HOSTS,
+        ETCD_VERSION,
+        PlainSetup::HandWrittenTls,
+        &terraform.work_dir(),
+    )?;
+    let cluster = assert_one_cluster(&lab, &HOSTS)?;
     let ids: BTreeSet<u64> = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
-    let text = configuration(&lab, &HOSTS, VERSION, PlainSetup::Own)?.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, PlainSetup::Own, false)?))?;
+    let text = adoption_config(&lab, &HOSTS, ETCD_VERSION, PlainSetup::HandWrittenTls)?.render();
+    terraform
+        .write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, PlainSetup::HandWrittenTls, false)?))?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
     let with = |file: &str| -> Result<Vec<&str>> {
@@ -302,9 +319,9 @@ fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     };
     // As the hand-over of the first begins, then as soon as its name is in the list, then as the second begins.
     for (moment, hosts) in [("the first begins", 1), ("the second begins", 2)] {
-        let mut running = terraform.start(&APPLY)?;
+        let mut running = terraform.start_in_background(&APPLY_ARGUMENTS)?;
         eventually(moment, || {
-            ensure!(!running.ended()?, "the apply ended before {moment}");
+            ensure!(!running.has_ended()?, "the apply ended before {moment}");
             Ok(with("/etc/etcd/main/adopted-from")?.len() >= hosts && !with("/etc/etcd/main/adopting")?.is_empty())
         })?;
         running.kill_provider()?;
@@ -321,11 +338,11 @@ fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     lab.exec(host, "systemctl stop etcd-main; systemctl stop kv-store")?
         .ok()?;
     terraform.apply()?;
-    terraform.write("main.tf", &text)?;
-    terraform.nothing_to_do()?;
+    terraform.write_file("main.tf", &text)?;
+    terraform.assert_empty_plan()?;
     let written = writer.stop()?;
     eprintln!("cut off three times: {written}");
-    written.nothing_lost()?;
-    ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
-    by_names(&lab, &HOSTS, &ids, PlainSetup::Own)
+    written.assert_nothing_lost()?;
+    ensure!(assert_one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
+    assert_adopted(&lab, &HOSTS, &ids, PlainSetup::HandWrittenTls)
 }

@@ -1,27 +1,27 @@
 //! `terraform query` finds clusters on servers, and what it writes imports them.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::configuration::{Configuration, quoted};
-use crate::harness::etcd_version::CHOSEN;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn terraform_query_finds_clusters_on_their_servers() -> Result<()> {
-    let lab = Builder::standard(&prefix("query")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("query")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?;
-    terraform.configure(&configuration.render())?;
+    let configuration = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
     // Another user, who knows the servers and nothing of the cluster.
     let finder = Terraform::new(&lab, "1.15")?;
-    finder.configure(&configuration.clone().only_servers().render())?;
+    finder.write_config_and_init(&configuration.clone().only_servers().render())?;
     finder.apply()?;
     let servers: Vec<String> = HOSTS
         .iter()
@@ -31,10 +31,10 @@ fn terraform_query_finds_clusters_on_their_servers() -> Result<()> {
                 .iter()
                 .map(|(name, value)| format!("{name} = {value}"))
                 .collect();
-            format!("      {} = {{ {} }}\n", quoted(host), arguments.join(", "))
+            format!("      {} = {{ {} }}\n", hcl_string(host), arguments.join(", "))
         })
         .collect();
-    finder.write(
+    finder.write_file(
         "find.tfquery.hcl",
         &format!(
             "list \"etcd_cluster\" \"all\" {{\n  provider = etcd\n  config {{\n    servers = {{\n{}    }}\n  }}\n}}\n",
@@ -47,7 +47,7 @@ fn terraform_query_finds_clusters_on_their_servers() -> Result<()> {
     finder
         .run(&["query", "-no-color", "-generate-config-out=found.tf"])?
         .ok()?;
-    let written = std::fs::read_to_string(finder.work().join("found.tf"))?;
+    let written = std::fs::read_to_string(finder.work_dir().join("found.tf"))?;
     eprintln!("{written}");
     ensure!(
         written.contains("resource \"etcd_cluster\"") && written.contains("import {"),

@@ -1,30 +1,36 @@
 //! The guide's way back from an adoption.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use super::plain::{HOSTS, PlainSetup, configuration, imports, make};
-use crate::harness::etcd_version::USUAL;
-use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
-use crate::harness::page::Section;
+use super::plain::{HOSTS, PlainSetup, adoption_config, create_plain_cluster, import_blocks};
+use crate::harness::doc_page::PageSection;
+use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
-    let lab = Builder::standard(&prefix("undo")).only(&HOSTS).up()?;
+    let lab = LabSpec::standard(&lab_prefix("undo")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    make(&lab, &HOSTS, USUAL, PlainSetup::Debian, &terraform.work())?;
-    ctl(&lab, "a1", "put kept yes")?;
-    let (cluster, before) = (one_cluster(&lab, &HOSTS)?, member_list(&lab, "a1")?);
-    let text = configuration(&lab, &HOSTS, USUAL, PlainSetup::Debian)?.render();
-    terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
+    create_plain_cluster(
+        &lab,
+        &HOSTS,
+        DEFAULT_ETCD_VERSION,
+        PlainSetup::Debian,
+        &terraform.work_dir(),
+    )?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    let (cluster, before) = (assert_one_cluster(&lab, &HOSTS)?, member_list(&lab, "a1")?);
+    let text = adoption_config(&lab, &HOSTS, DEFAULT_ETCD_VERSION, PlainSetup::Debian)?.render();
+    terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
 
     // The state then has the old data directory, and the server has the new one.
-    let mut running = terraform.start(&["apply", "-auto-approve"])?;
+    let mut running = terraform.start_in_background(&["apply", "-auto-approve"])?;
     eventually("data has moved", || {
-        let has_moved = |host| on(&lab, host, "test -d /var/lib/etcd-members/main/member").is_ok();
+        let has_moved = |host| run_on(&lab, host, "test -d /var/lib/etcd-members/main/member").is_ok();
         Ok(HOSTS.into_iter().any(has_moved))
     })?;
     running.kill_provider()?;
@@ -32,10 +38,10 @@ fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
     terraform.apply()?;
     terraform.converge(&text)?;
 
-    let mut guide = Section::of_page("docs/guides/adoption.md", "Undo an adoption")?;
-    let (of_member, at_the_end) = (guide.next("shell")?, guide.next("shell")?);
-    guide.ends()?;
-    terraform.forget()?;
+    let mut guide = PageSection::of_page("docs/guides/adoption.md", "Undo an adoption")?;
+    let (of_member, at_the_end) = (guide.next_block("shell")?, guide.next_block("shell")?);
+    guide.assert_all_blocks_used()?;
+    terraform.delete_state()?;
     for host in HOSTS {
         let old = before
             .iter()
@@ -44,16 +50,16 @@ fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
         let commands = of_member
             .replace("<id>", &format!("{:x}", old.id))
             .replace("<old peer URL>", &old.peer_urls[0]);
-        on(&lab, host, &format!("set -e\n{commands}"))?;
-        eventually("all members serve", || Ok(one_cluster(&lab, &HOSTS)? == cluster))?;
+        run_on(&lab, host, &format!("set -e\n{commands}"))?;
+        eventually("all members serve", || Ok(assert_one_cluster(&lab, &HOSTS)? == cluster))?;
     }
     for host in HOSTS {
-        on(&lab, host, &format!("set -e\n{at_the_end}"))?;
-        lab.reset(host)?;
+        run_on(&lab, host, &format!("set -e\n{at_the_end}"))?;
+        lab.power_cycle(host)?;
     }
     eventually("the old service runs the cluster", || {
-        Ok(one_cluster(&lab, &HOSTS)? == cluster)
+        Ok(assert_one_cluster(&lab, &HOSTS)? == cluster)
     })?;
-    ensure!(member_list(&lab, "a1")? == before && ctl(&lab, "c1", "get kept --print-value-only")? == "yes");
+    ensure!(member_list(&lab, "a1")? == before && run_etcdctl(&lab, "c1", "get kept --print-value-only")? == "yes");
     Ok(())
 }

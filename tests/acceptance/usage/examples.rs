@@ -7,19 +7,21 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::harness::extent::Extent;
-use crate::harness::terraform::{PROVIDER, VERSIONS, program};
+use crate::harness::extent::TestExtent;
+use crate::harness::terraform::{PROVIDER_BINARY, TERRAFORM_VERSIONS, cli_binary};
 
 /// Runs Terraform in the folder, with the provider from where cargo has put it, and leaves nothing there.
-fn run(minor: &str, folder: &Path, aside: &Path, arguments: &[&str]) -> Result<()> {
-    let built = Path::new(PROVIDER).parent().context("the provider is in no folder")?;
+fn run_terraform(minor: &str, folder: &Path, aside: &Path, arguments: &[&str]) -> Result<()> {
+    let built = Path::new(PROVIDER_BINARY)
+        .parent()
+        .context("the provider is in no folder")?;
     let settings = aside.join("terraformrc");
     let overrides = format!(
         "disable_checkpoint = true\nprovider_installation {{\n  dev_overrides {{\n    \"crossnet/etcd\" = {:?}\n  }}\n}}\n",
         built.display().to_string()
     );
     fs::write(&settings, overrides)?;
-    let output = Command::new(program(minor)?)
+    let output = Command::new(cli_binary(minor)?)
         .args(arguments)
         .current_dir(folder)
         .env("TF_CLI_CONFIG_FILE", &settings)
@@ -39,12 +41,12 @@ fn run(minor: &str, folder: &Path, aside: &Path, arguments: &[&str]) -> Result<(
 }
 
 /// The folders below that hold a configuration.
-fn configurations(below: &Path) -> Result<BTreeSet<PathBuf>> {
+fn configuration_dirs(below: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(below)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(configurations(&path)?);
+            found.extend(configuration_dirs(&path)?);
         } else if path.extension().is_some_and(|extension| extension == "tf") {
             found.insert(below.to_owned());
         }
@@ -54,23 +56,23 @@ fn configurations(below: &Path) -> Result<BTreeSet<PathBuf>> {
 
 #[test]
 fn every_example_is_formatted_and_valid() -> Result<()> {
-    are_valid(Extent::Core)
+    check_examples_are_valid(TestExtent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn every_example_is_valid_in_each_terraform() -> Result<()> {
-    are_valid(Extent::Full)
+    check_examples_are_valid(TestExtent::Full)
 }
 
 /// The core validates each example once, with the oldest Terraform that knows its blocks.
-fn are_valid(extent: Extent) -> Result<()> {
+fn check_examples_are_valid(extent: TestExtent) -> Result<()> {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let folders = configurations(&examples)?;
+    let folders = configuration_dirs(&examples)?;
     ensure!(folders.len() > 5, "{folders:?}");
-    for minor in VERSIONS {
+    for minor in TERRAFORM_VERSIONS {
         let aside = tempfile::tempdir()?;
-        run(
+        run_terraform(
             minor,
             &examples,
             aside.path(),
@@ -82,7 +84,7 @@ fn are_valid(extent: Extent) -> Result<()> {
             let is_later = later.iter().any(|file| folder.join(file).exists());
             match minor {
                 "1.11" => !is_later,
-                _ => is_later || extent == Extent::Full,
+                _ => is_later || extent == TestExtent::Full,
             }
         };
         // `tests/examples` has the schemas of other providers.
@@ -92,8 +94,8 @@ fn are_valid(extent: Extent) -> Result<()> {
         };
         for folder in folders.iter().filter(known).filter(alone) {
             let aside = tempfile::tempdir()?;
-            run(minor, folder, aside.path(), &["get", "-no-color"])?;
-            run(minor, folder, aside.path(), &["validate", "-no-color"])?;
+            run_terraform(minor, folder, aside.path(), &["get", "-no-color"])?;
+            run_terraform(minor, folder, aside.path(), &["validate", "-no-color"])?;
         }
     }
     Ok(())

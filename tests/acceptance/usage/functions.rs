@@ -1,12 +1,12 @@
 //! The provider's functions, called from a configuration.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::terraform::{Terraform, VERSIONS};
-use crate::prefix;
+use crate::harness::terraform::{TERRAFORM_VERSIONS, Terraform};
+use crate::lab_prefix;
 
-const SERVERS: &str = r#"
+const SERVERS_HCL: &str = r#"
 terraform {
   required_providers {
     etcd = { source = "crossnet/etcd" }
@@ -22,9 +22,9 @@ locals {
 "#;
 
 #[test]
-fn functions_in_a_configuration() -> Result<()> {
-    let lab = Builder::standard(&prefix("functions")).only(&[]).up()?;
-    for version in VERSIONS {
+fn provider_functions_work_in_a_configuration() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("functions")).only_hosts(&[]).start()?;
+    for version in TERRAFORM_VERSIONS {
         let terraform = Terraform::new(&lab, version)?;
         let outputs = r#"
 output "a1" { value = provider::etcd::initial_cluster(local.servers, "a1") }
@@ -32,7 +32,7 @@ output "b1" { value = provider::etcd::initial_cluster(local.servers, "b1") }
 output "picture" { value = provider::etcd::topology_diagram(local.servers).svg }
 output "from_b1" { value = provider::etcd::peer_addresses(local.servers, "b1") }
 "#;
-        terraform.configure(&format!("{SERVERS}{outputs}"))?;
+        terraform.write_config_and_init(&format!("{SERVERS_HCL}{outputs}"))?;
         terraform.apply()?;
         let state = terraform.state()?;
         let output = |name: &str| state["values"]["outputs"][name]["value"].clone();
@@ -58,8 +58,8 @@ output "from_b1" { value = provider::etcd::peer_addresses(local.servers, "b1") }
         );
 
         let unknown = "output \"x\" { value = provider::etcd::initial_cluster(local.servers, \"z9\") }\n";
-        terraform.write("main.tf", &format!("{SERVERS}{unknown}"))?;
-        let said = terraform.apply_fails()?;
+        terraform.write_file("main.tf", &format!("{SERVERS_HCL}{unknown}"))?;
+        let said = terraform.apply_expecting_failure()?;
         ensure!(said.contains("z9") && said.contains("a1, a2, b1"), "{said}");
     }
     Ok(())

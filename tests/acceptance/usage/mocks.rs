@@ -8,35 +8,35 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::harness::terraform::programs;
-use crate::harness::user::{User, output};
+use crate::harness::terraform::tested_cli_versions;
+use crate::harness::user::{FreshUser, stdout_of};
 
 /// Examples with tests of their own.
 const MODULES: [&str; 2] = ["modules/region", "multi-region/cluster"];
 
-fn passes(minor: &str) -> Result<()> {
-    let user = User::new(minor, "")?;
+fn check_module_tests_pass(minor: &str) -> Result<()> {
+    let user = FreshUser::new(minor, "")?;
     user.install_provider()?;
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    output(Command::new("cp").arg("-r").arg(examples).arg(user.work()))?;
+    stdout_of(Command::new("cp").arg("-r").arg(examples).arg(user.work_dir()))?;
     for module in MODULES {
         let run = |arguments: &[&str]| {
-            output(
-                user.command(arguments)
-                    .current_dir(user.work().join("examples").join(module)),
+            stdout_of(
+                user.terraform_command(arguments)
+                    .current_dir(user.work_dir().join("examples").join(module)),
             )
         };
         run(&["init", "-no-color"])?;
         let said = run(&["test", "-no-color"])?;
         ensure!(said.contains(" passed, 0 failed"), "{minor}, {module}: {said}");
     }
-    user.install(&["--remove"])?;
-    let left = fs::read_dir(user.plugins())?.count();
+    user.run_install_script(&["--remove"])?;
+    let left = fs::read_dir(user.plugin_dir())?.count();
     ensure!(left == 0, "the script left {left} folders");
     Ok(())
 }
 
 #[test]
 fn modules_are_tested_with_a_mocked_provider() -> Result<()> {
-    programs().try_for_each(passes)
+    tested_cli_versions().try_for_each(check_module_tests_pass)
 }

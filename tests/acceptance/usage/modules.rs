@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, HostSpec, Lab, Output, private_key_file};
+use etcd_lab::{HostSpec, Lab, LabSpec, Output, private_key_file};
 use serde_json::Value;
 
-use crate::harness::configuration::quoted;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{eventually, leftovers, one_cluster, status};
+use crate::harness::configuration::hcl_string;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, eventually, leftovers, member_status};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
-use crate::prefix;
+use crate::lab_prefix;
 
-const ETCD: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-const CLUSTERS: u16 = 10;
+const CLUSTER_COUNT: u16 = 10;
 /// Maps the example's regions to the lab's sites.
 const REGIONS: [(&str, &str); 3] = [("frankfurt", "A"), ("office", "B"), ("home", "C")];
 
@@ -37,9 +37,9 @@ fn client_port(number: u16) -> u16 {
 
 /// An example's folder as a module's source. It has to be a relative path: Terraform takes an absolute one for a package, in which
 /// `../modules/region` would lead nowhere.
-pub(crate) fn source(terraform: &Terraform<'_>, example: &str) -> Result<String> {
+pub(crate) fn module_source(terraform: &Terraform<'_>, example: &str) -> Result<String> {
     let up: PathBuf = terraform
-        .work()
+        .work_dir()
         .canonicalize()?
         .components()
         .skip(1)
@@ -50,11 +50,11 @@ pub(crate) fn source(terraform: &Terraform<'_>, example: &str) -> Result<String>
         .join(example)
         .canonicalize()?;
     let below = example.strip_prefix("/").context("an absolute path")?;
-    Ok(quoted(&up.join(below).display().to_string()))
+    Ok(hcl_string(&up.join(below).display().to_string()))
 }
 
 /// The standard lab's hosts of this site, as the modules' `servers`.
-fn servers(lab: &Lab, site: &str) -> Result<String> {
+fn site_servers_hcl(lab: &Lab, site: &str) -> Result<String> {
     let mut text = String::from("{\n");
     for host in HOSTS {
         if lab.spec().site_of(host)? == site {
@@ -70,18 +70,18 @@ fn servers(lab: &Lab, site: &str) -> Result<String> {
 }
 
 /// The example `multi-region`, with the lab's servers in its regions. `configs` are the options of etcd of single clusters.
-fn ten_clusters(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &str>) -> Result<String> {
+fn ten_clusters_hcl(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &str>) -> Result<String> {
     let mut text = format!(
         "module \"ten\" {{\n  source = {}\n  private_key_file = {}\n  known_hosts_file = {}\n  etcd_version = {}\n  \
          etcd_binary = {{ host_path = {} }}\n",
-        source(terraform, "multi-region")?,
-        quoted(&private_key_file().display().to_string()),
-        quoted(&lab.known_hosts_file().display().to_string()),
-        quoted(ETCD),
-        quoted(&format!("/opt/etcd/{ETCD}")),
+        module_source(terraform, "multi-region")?,
+        hcl_string(&private_key_file().display().to_string()),
+        hcl_string(&lab.known_hosts_file().display().to_string()),
+        hcl_string(ETCD_VERSION),
+        hcl_string(&format!("/opt/etcd/{ETCD_VERSION}")),
     );
     text.push_str("  clusters = {\n");
-    for number in 0..CLUSTERS {
+    for number in 0..CLUSTER_COUNT {
         // Fifty members share the processors of one machine here: patience, as over a long way.
         writeln!(
             text,
@@ -98,7 +98,7 @@ fn ten_clusters(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &s
         writeln!(
             text,
             "    {region} = {{ servers = {}, ssh = {{ user = \"{user}\" }} }}",
-            servers(lab, site)?
+            site_servers_hcl(lab, site)?
         )?;
     }
     text.push_str("  }\n}\noutput \"clusters\" {\n  value = module.ten.clusters\n}\n");
@@ -107,20 +107,20 @@ fn ten_clusters(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &s
 
 /// The standard lab, with every port for peers forwarded to `c1`.
 fn lab_for_ten_clusters() -> Result<Lab> {
-    let ports: Vec<(u16, u16)> = (0..CLUSTERS)
+    let ports: Vec<(u16, u16)> = (0..CLUSTER_COUNT)
         .map(peer_port)
         .chain([22])
         .map(|port| (port, port))
         .collect();
-    Builder::standard(&prefix("ten"))
-        .only(&["a1", "a2", "b1", "b2"])
-        .host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&ports))
-        .up()
+    LabSpec::standard(&lab_prefix("ten"))
+        .only_hosts(&["a1", "a2", "b1", "b2"])
+        .with_host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&ports))
+        .start()
 }
 
 /// Destroys all, and sees that nothing is left on the hosts.
-fn destroyed(lab: &Lab, terraform: &Terraform<'_>, what: &str) -> Result<()> {
-    measured(
+fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, what: &str) -> Result<()> {
+    run_and_measure(
         terraform,
         what,
         &["destroy", "-auto-approve", "-input=false", "-no-color"],
@@ -134,12 +134,12 @@ fn destroyed(lab: &Lab, terraform: &Terraform<'_>, what: &str) -> Result<()> {
 }
 
 /// Runs Terraform to its end, and says how long that took and how much memory the largest of the provider's processes had.
-fn measured(terraform: &Terraform<'_>, what: &str, arguments: &[&str]) -> Result<Output> {
+fn run_and_measure(terraform: &Terraform<'_>, what: &str, arguments: &[&str]) -> Result<Output> {
     let begun = Instant::now();
-    let mut running = terraform.start(arguments)?;
+    let mut running = terraform.start_in_background(arguments)?;
     let mut peak = 0;
-    while !running.ended()? {
-        for process in running.providers() {
+    while !running.has_ended()? {
+        for process in running.provider_pids() {
             let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
             let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
             let kib: u64 = line
@@ -158,13 +158,13 @@ fn measured(terraform: &Terraform<'_>, what: &str, arguments: &[&str]) -> Result
     Ok(output)
 }
 
-const APPLY: &[&str] = &["apply", "-auto-approve", "-input=false", "-no-color"];
+const APPLY_ARGUMENTS: &[&str] = &["apply", "-auto-approve", "-input=false", "-no-color"];
 
 /// The status of each member on a host, by cluster name.
 fn statuses(lab: &Lab, host: &str) -> Result<BTreeMap<String, Value>> {
     let script = format!(
         "for pki in /etc/etcd/c*/pki; do c=${{pki#/etc/etcd/}}; c=${{c%/pki}}; \
-         /opt/etcd/{ETCD}/etcdctl --command-timeout=20s --cacert=$pki/client-ca.crt --cert=$pki/server.crt --key=$pki/server.key \
+         /opt/etcd/{ETCD_VERSION}/etcdctl --command-timeout=20s --cacert=$pki/client-ca.crt --cert=$pki/server.crt --key=$pki/server.key \
          --endpoints=https://127.0.0.1:$((25000 + 1${{c#c}} - 100)) endpoint status -w json || exit; echo; done"
     );
     let text = lab.exec(host, &script)?.ok()?;
@@ -173,17 +173,17 @@ fn statuses(lab: &Lab, host: &str) -> Result<BTreeMap<String, Value>> {
         .map(|line| serde_json::from_str(line).with_context(|| line.to_owned()))
         .collect::<Result<_>>()?;
     ensure!(
-        answers.len() == usize::from(CLUSTERS),
+        answers.len() == usize::from(CLUSTER_COUNT),
         "{host} has these members: {text}"
     );
-    let named = (0..CLUSTERS)
+    let named = (0..CLUSTER_COUNT)
         .map(cluster_name)
         .zip(answers.into_iter().map(|answer| answer[0]["Status"].clone()));
     Ok(named.collect())
 }
 
 /// Checks that on every host each cluster's member follows one leader, the same in all five, and returns the clusters' IDs.
-fn ten_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
+fn assert_ten_clusters_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
     let mut seen: BTreeMap<String, BTreeSet<(u64, u64)>> = BTreeMap::new();
     let mut members = BTreeSet::new();
     for host in HOSTS {
@@ -205,20 +205,20 @@ fn ten_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
         .filter_map(|(cluster, views)| Some((cluster, views.first()?.0)))
         .collect();
     ensure!(
-        ids.values().collect::<BTreeSet<_>>().len() == usize::from(CLUSTERS),
+        ids.values().collect::<BTreeSet<_>>().len() == usize::from(CLUSTER_COUNT),
         "{ids:?}"
     );
     Ok(ids)
 }
 
 /// Each cluster writes through one host and reads through another.
-fn ten_write(lab: &Lab) -> Result<()> {
-    for number in 0..CLUSTERS {
+fn assert_ten_clusters_replicate(lab: &Lab) -> Result<()> {
+    for number in 0..CLUSTER_COUNT {
         let (from, to) = (HOSTS[usize::from(number) % 5], HOSTS[usize::from(number + 2) % 5]);
         let cluster = cluster_name(number);
         let pki = format!("/etc/etcd/{cluster}/pki");
         let ctl = format!(
-            "/opt/etcd/{ETCD}/etcdctl --command-timeout=20s --cacert={pki}/client-ca.crt --cert={pki}/server.crt \
+            "/opt/etcd/{ETCD_VERSION}/etcdctl --command-timeout=20s --cacert={pki}/client-ca.crt --cert={pki}/server.crt \
              --key={pki}/server.key --endpoints=https://127.0.0.1:{}",
             client_port(number)
         );
@@ -231,10 +231,10 @@ fn ten_write(lab: &Lab) -> Result<()> {
 
 /// Everything on the hosts that a change could touch, by host and cluster: when the members' processes were started, and their
 /// files with the times of their last change.
-fn footprint(lab: &Lab) -> Result<BTreeMap<(String, String), String>> {
+fn processes_and_file_times(lab: &Lab) -> Result<BTreeMap<(String, String), String>> {
     let mut all = BTreeMap::new();
     for host in HOSTS {
-        for number in 0..CLUSTERS {
+        for number in 0..CLUSTER_COUNT {
             let cluster = cluster_name(number);
             let script = format!(
                 "systemctl show -p ExecMainStartTimestampMonotonic etcd-{cluster}.service; \
@@ -247,7 +247,7 @@ fn footprint(lab: &Lab) -> Result<BTreeMap<(String, String), String>> {
 }
 
 /// The number of logins on the host so far.
-fn logins(lab: &Lab, host: &str) -> Result<usize> {
+fn ssh_login_count(lab: &Lab, host: &str) -> Result<usize> {
     let text = lab
         .exec(
             host,
@@ -262,21 +262,21 @@ fn logins(lab: &Lab, host: &str) -> Result<usize> {
 fn ten_clusters_of_five_from_one_module_per_region() -> Result<()> {
     let lab = lab_for_ten_clusters()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&ten_clusters(&lab, &terraform, &BTreeMap::new())?)?;
-    measured(
+    terraform.write_config_and_init(&ten_clusters_hcl(&lab, &terraform, &BTreeMap::new())?)?;
+    run_and_measure(
         &terraform,
         "plan of 50 servers, 10 clusters, 50 members",
         &["plan", "-input=false", "-no-color"],
     )?
     .ok()?;
-    let said = measured(&terraform, "apply", APPLY)?.ok()?;
+    let said = run_and_measure(&terraform, "apply", APPLY_ARGUMENTS)?.ok()?;
     ensure!(said.contains("110 added"), "{said}");
     for host in HOSTS {
-        let logins = logins(&lab, host)?;
+        let logins = ssh_login_count(&lab, host)?;
         ensure!(logins == 1, "{logins} logins on {host}, for ten servers at one address");
     }
-    let ids = ten_healthy(&lab)?;
-    ten_write(&lab)?;
+    let ids = assert_ten_clusters_healthy(&lab)?;
+    assert_ten_clusters_replicate(&lab)?;
     let told = terraform.run(&["output", "-json", "clusters"])?.ok()?;
     let told: BTreeMap<String, Value> = serde_json::from_str(&told)?;
     for (cluster, id) in &ids {
@@ -287,16 +287,16 @@ fn ten_clusters_of_five_from_one_module_per_region() -> Result<()> {
         );
     }
     let plan = &["plan", "-detailed-exitcode", "-input=false", "-no-color"];
-    let output = measured(&terraform, "plan of all of it with nothing to do", plan)?;
+    let output = run_and_measure(&terraform, "plan of all of it with nothing to do", plan)?;
     ensure!(output.code == 0, "{}{}", output.stdout, output.stderr);
 
     // One change in one cluster is a change of that cluster.
-    let before = footprint(&lab)?;
+    let before = processes_and_file_times(&lab)?;
     let changed = BTreeMap::from([(3, "{ \"snapshot-count\" = \"5000\" }")]);
-    terraform.write("main.tf", &ten_clusters(&lab, &terraform, &changed)?)?;
-    let said = measured(&terraform, "one option of etcd in one of ten clusters", APPLY)?.ok()?;
+    terraform.write_file("main.tf", &ten_clusters_hcl(&lab, &terraform, &changed)?)?;
+    let said = run_and_measure(&terraform, "one option of etcd in one of ten clusters", APPLY_ARGUMENTS)?.ok()?;
     ensure!(said.contains("0 added, 5 changed, 0 destroyed"), "{said}");
-    for (place, after) in footprint(&lab)? {
+    for (place, after) in processes_and_file_times(&lab)? {
         let same = before[&place] == after;
         ensure!(
             same == (place.1 != cluster_name(3)),
@@ -304,36 +304,36 @@ fn ten_clusters_of_five_from_one_module_per_region() -> Result<()> {
             before[&place]
         );
     }
-    eventually("all ten are well", || Ok(ten_healthy(&lab)? == ids))?;
-    terraform.nothing_to_do()?;
+    eventually("all ten are well", || Ok(assert_ten_clusters_healthy(&lab)? == ids))?;
+    terraform.assert_empty_plan()?;
 
-    destroyed(&lab, &terraform, "destroy")
+    destroy_and_assert_clean(&lab, &terraform, "destroy")
 }
 
 /// The cluster `main` of three regions, each with a provider alias of its own: four processes of the provider.
-fn aliases(lab: &Lab, terraform: &Terraform<'_>, config: &str) -> Result<String> {
+fn aliased_regions_hcl(lab: &Lab, terraform: &Terraform<'_>, config: &str) -> Result<String> {
     let mut text =
         String::from("terraform {\n  required_providers {\n    etcd = { source = \"crossnet/etcd\" }\n  }\n}\n");
     let provider = |alias: &str, user: &str| {
         format!(
             "provider \"etcd\" {{\n{alias}  ssh = {{\n    user = {}\n    private_key_file = {}\n    known_hosts_file = {}\n  }}\n}}\n",
-            quoted(user),
-            quoted(&private_key_file().display().to_string()),
-            quoted(&lab.known_hosts_file().display().to_string())
+            hcl_string(user),
+            hcl_string(&private_key_file().display().to_string()),
+            hcl_string(&lab.known_hosts_file().display().to_string())
         )
     };
     text.push_str(&provider("", "admin"));
     for ((region, site), user) in REGIONS.iter().zip(["admin", "root", "admin"]) {
-        text.push_str(&provider(&format!("  alias = {}\n", quoted(region)), user));
+        text.push_str(&provider(&format!("  alias = {}\n", hcl_string(region)), user));
         write!(
             text,
             "module \"{region}\" {{\n  source = {}\n  providers = {{ etcd = etcd.{region} }}\n  network = {}\n  servers = {}\n  \
              cluster = etcd_cluster.main\n  etcd_version = {}\n  etcd_binary = {{ host_path = {} }}\n  etcd_config = {config}\n}}\n",
-            source(terraform, "modules/region")?,
-            quoted(region),
-            servers(lab, site)?,
-            quoted(ETCD),
-            quoted(&format!("/opt/etcd/{ETCD}")),
+            module_source(terraform, "modules/region")?,
+            hcl_string(region),
+            site_servers_hcl(lab, site)?,
+            hcl_string(ETCD_VERSION),
+            hcl_string(&format!("/opt/etcd/{ETCD_VERSION}")),
         )?;
     }
     text.push_str(
@@ -345,30 +345,35 @@ fn aliases(lab: &Lab, terraform: &Terraform<'_>, config: &str) -> Result<String>
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_provider_alias_for_each_region() -> Result<()> {
-    let lab = Builder::standard(&prefix("alias")).up()?;
+fn a_cluster_works_with_a_provider_alias_for_each_region() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("alias")).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&aliases(&lab, &terraform, "null")?)?;
-    measured(&terraform, "apply with four provider processes", APPLY)?.ok()?;
-    let id = one_cluster(&lab, &HOSTS)?;
-    terraform.nothing_to_do()?;
+    terraform.write_config_and_init(&aliased_regions_hcl(&lab, &terraform, "null")?)?;
+    run_and_measure(&terraform, "apply with four provider processes", APPLY_ARGUMENTS)?.ok()?;
+    let id = assert_one_cluster(&lab, &HOSTS)?;
+    terraform.assert_empty_plan()?;
 
     // Three processes want to restart members of one cluster: no two of them at the same time.
     let writer = Writer::start(&lab, &HOSTS)?;
-    terraform.write(
+    terraform.write_file(
         "main.tf",
-        &aliases(&lab, &terraform, "{ \"snapshot-count\" = \"5000\" }")?,
+        &aliased_regions_hcl(&lab, &terraform, "{ \"snapshot-count\" = \"5000\" }")?,
     )?;
-    let said = measured(&terraform, "a rolling change by three provider processes", APPLY)?.ok()?;
+    let said = run_and_measure(
+        &terraform,
+        "a rolling change by three provider processes",
+        APPLY_ARGUMENTS,
+    )?
+    .ok()?;
     ensure!(said.contains("0 added, 5 changed, 0 destroyed"), "{said}");
     let written = writer.stop()?;
     eprintln!("meanwhile: {written}");
-    written.nothing_lost()?;
+    written.assert_nothing_lost()?;
     for host in HOSTS {
-        let said = status(&lab, host)?;
-        ensure!(said.cluster_id == id && said.leader != 0, "{host}: {said:?}");
+        let said = member_status(&lab, host)?;
+        ensure!(said.cluster_id == id && said.leader_id != 0, "{host}: {said:?}");
     }
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
 
-    destroyed(&lab, &terraform, "destroy by four provider processes")
+    destroy_and_assert_clean(&lab, &terraform, "destroy by four provider processes")
 }

@@ -1,41 +1,41 @@
 //! Real Patroni and PostgreSQL on a cluster that is changed, with `examples/patroni`.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 use serde_json::json;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{eventually, on, one_cluster};
+use crate::harness::observe::{assert_one_cluster, eventually, run_on};
 use crate::harness::terraform::Terraform;
-use crate::harness::unpacked;
-use crate::prefix;
+use crate::harness::unpacked_packages;
+use crate::lab_prefix;
 
-const MEMBERS: [&str; 3] = ["a1", "b1", "c1"];
-const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+const MEMBER_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const POSTGRES_BIN_DIR: &str = "/usr/lib/postgresql/15/bin";
 
 pub(crate) fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
-    Ok(on(
+    Ok(run_on(
         lab,
         host,
-        &format!("timeout 60 {PROGRAMS}/psql -h 127.0.0.1 -U postgres -Atc \"{query}\""),
+        &format!("timeout 60 {POSTGRES_BIN_DIR}/psql -h 127.0.0.1 -U postgres -Atc \"{query}\""),
     )?
     .trim()
     .to_owned())
 }
 
-pub(crate) fn until(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
-    eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| journal(lab, host))
+pub(crate) fn wait_for_sql_result(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
+    eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| patroni_journal(lab, host))
 }
 
-fn journal(lab: &Lab, host: &str) -> String {
-    on(lab, host, "journalctl -u patroni -n 60 -o cat").unwrap_or_default()
+fn patroni_journal(lab: &Lab, host: &str) -> String {
+    run_on(lab, host, "journalctl -u patroni -n 60 -o cat").unwrap_or_default()
 }
 
 /// Applies, and returns the number of rows that were inserted meanwhile. No insert may fail.
 pub(crate) fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary: &str) -> Result<u32> {
-    let (mut apply, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
-    while !apply.ended()? {
-        sql(lab, primary, "insert into written values (1)").with_context(|| journal(lab, primary))?;
+    let (mut apply, mut written) = (terraform.start_in_background(&["apply", "-auto-approve"])?, 0);
+    while !apply.has_ended()? {
+        sql(lab, primary, "insert into written values (1)").with_context(|| patroni_journal(lab, primary))?;
         written += 1;
     }
     apply.wait()?.ok()?;
@@ -43,28 +43,28 @@ pub(crate) fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary:
     Ok(written)
 }
 
-fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
-    unpacked::install(lab, host, "patroni")?;
+fn install_and_start_patroni(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
+    unpacked_packages::install_package(lab, host, "patroni")?;
     if logs_in {
-        on(
+        run_on(
             lab,
             host,
             "rm -r /usr/bin/patroni /usr/lib/python3/dist-packages/patroni*",
         )?;
-        unpacked::install(lab, host, "patroni-4")?;
+        unpacked_packages::install_package(lab, host, "patroni-4")?;
     }
-    for (path, text) in terraform.output("files")?.as_object().context("no files")? {
+    for (path, text) in terraform.output_value("files")?.as_object().context("no files")? {
         lab.write_file(host, path, text.as_str().context("no text")?.as_bytes())?;
     }
-    let mut etcd3 = terraform.output("etcd3")?[lab.spec().site_of(host)?].clone();
+    let mut etcd3 = terraform.output_value("etcd3")?[lab.spec().site_of(host)?].clone();
     if logs_in {
         (etcd3["username"], etcd3["password"]) = ("patroni".into(), "its-password".into());
     }
-    run(lab, host, &etcd3)
+    start_patroni(lab, host, &etcd3)
 }
 
 /// Starts the installed Patroni with these settings for etcd.
-pub(crate) fn run(lab: &Lab, host: &str, etcd3: &serde_json::Value) -> Result<()> {
+pub(crate) fn start_patroni(lab: &Lab, host: &str, etcd3: &serde_json::Value) -> Result<()> {
     let address = lab.public_address(host)?.context("no public address")?;
     let configuration = json!({
         "scope": "db",
@@ -76,14 +76,14 @@ pub(crate) fn run(lab: &Lab, host: &str, etcd3: &serde_json::Value) -> Result<()
             "listen": "0.0.0.0:5432",
             "connect_address": format!("{address}:5432"),
             "data_dir": "/home/postgres/data",
-            "bin_dir": PROGRAMS,
+            "bin_dir": POSTGRES_BIN_DIR,
             "parameters": { "unix_socket_directories": "/tmp" },
             "pg_hba": ["host all all all trust", "host replication all all trust"],
             "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replica" } },
         },
     });
     lab.write_file(host, "/etc/patroni/patroni.yml", configuration.to_string().as_bytes())?;
-    on(
+    run_on(
         lab,
         host,
         "useradd -m postgres && systemd-run --unit patroni --uid postgres patroni /etc/patroni/patroni.yml",
@@ -94,27 +94,27 @@ pub(crate) fn run(lab: &Lab, host: &str, etcd3: &serde_json::Value) -> Result<()
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_fails_over_while_members_roll() -> Result<()> {
-    fails_over("patroni", ["3.5.30", "3.6.16"], false)
+    check_patroni_failover("patroni", ["3.5.30", "3.6.16"], false)
 }
 
 /// With Patroni 4. The one of Debian 12 demotes the primary if the renewal of its lease is the first request with an invalid token.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {
-    fails_over("patroni-auth", ["3.5.30", "3.6.16"], true)
+    check_patroni_failover("patroni-auth", ["3.5.30", "3.6.16"], true)
 }
 
-fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
+fn check_patroni_failover(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(name)).start()?;
+    lab.set_all_link_delays(Delay::ms(25.0))?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let with = |version: &str, round: u32| -> Result<String> {
         let options = format!("{{ enable-grpc-gateway = true, snapshot-count = {} }}", 5000 + round);
-        Ok(Configuration::new(&lab, &MEMBERS, version)?
-            .member("config", options)
+        Ok(Configuration::new(&lab, &MEMBER_HOSTS, version)?
+            .with_member("config", options)
             .render())
     };
-    terraform.write("patroni.tf", include_str!("../../../examples/patroni/patroni.tf"))?;
+    terraform.write_file("patroni.tf", include_str!("../../../examples/patroni/patroni.tf"))?;
     let guide = include_str!("../../../docs/guides/kubernetes-and-patroni.md")
         .split("## With access control")
         .nth(1);
@@ -124,33 +124,33 @@ fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
     let rest = "variable \"patroni_password\" { default = \"its-password\" }\n\
                 resource \"etcd_auth\" \"main\" {\ncluster = etcd_cluster.main\ndepends_on = [etcd_user.patroni]\n}\n";
     if logs_in {
-        terraform.write("access.tf", &format!("{access}{rest}"))?;
+        terraform.write_file("access.tf", &format!("{access}{rest}"))?;
     }
-    terraform.configure(&with(old, 0)?)?;
+    terraform.write_config_and_init(&with(old, 0)?)?;
     terraform.apply()?;
-    start(&lab, &terraform, "a2", logs_in)?;
-    until(&lab, "a2", "select pg_is_in_recovery()", "f")?;
-    start(&lab, &terraform, "b2", logs_in)?;
-    until(&lab, "a2", "select sync_state from pg_stat_replication", "sync")?;
+    install_and_start_patroni(&lab, &terraform, "a2", logs_in)?;
+    wait_for_sql_result(&lab, "a2", "select pg_is_in_recovery()", "f")?;
+    install_and_start_patroni(&lab, &terraform, "b2", logs_in)?;
+    wait_for_sql_result(&lab, "a2", "select sync_state from pg_stat_replication", "sync")?;
     sql(&lab, "a2", "create table written (number int)")?;
 
     // An upgrade of etcd causes no failover, and no write fails.
-    terraform.write("main.tf", &with(new, 0)?)?;
+    terraform.write_file("main.tf", &with(new, 0)?)?;
     let written = writes_during_apply(&lab, &terraform, "a2")?;
     ensure!(sql(&lab, "b2", "select pg_is_in_recovery()")? == "t");
 
     // The primary dies after the first member of the next change has restarted.
-    let processes = || MEMBERS.map(|host| on(&lab, host, "systemctl show -p MainPID etcd-main").ok());
+    let processes = || MEMBER_HOSTS.map(|host| run_on(&lab, host, "systemctl show -p MainPID etcd-main").ok());
     let before = processes();
-    terraform.write("main.tf", &with(new, 1)?)?;
-    let mut roll = terraform.start(&["apply", "-auto-approve"])?;
+    terraform.write_file("main.tf", &with(new, 1)?)?;
+    let mut roll = terraform.start_in_background(&["apply", "-auto-approve"])?;
     eventually("a member restarts", || Ok(processes() != before))?;
-    ensure!(!roll.ended()?);
+    ensure!(!roll.has_ended()?);
     lab.power_off("a2")?;
     let died = std::time::Instant::now();
     // Each new leader of etcd renews all leases, so changes without a pause could put the failover off for ever.
     roll.wait()?.ok()?;
-    until(&lab, "b2", "select pg_is_in_recovery()", "f")?;
+    wait_for_sql_result(&lab, "b2", "select pg_is_in_recovery()", "f")?;
     eprintln!(
         "{written} writes during the upgrade; the failover took {:?}",
         died.elapsed()
@@ -158,7 +158,7 @@ fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
     assert_eq!(sql(&lab, "b2", "select count(*) from written")?, written.to_string());
 
     // The new primary keeps its role through the next change.
-    terraform.write("main.tf", &with(new, 2)?)?;
+    terraform.write_file("main.tf", &with(new, 2)?)?;
     writes_during_apply(&lab, &terraform, "b2")?;
-    one_cluster(&lab, &MEMBERS).map(drop)
+    assert_one_cluster(&lab, &MEMBER_HOSTS).map(drop)
 }

@@ -3,150 +3,165 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, private_key_file};
+use etcd_lab::{LabSpec, private_key_file};
 
-use crate::disasters::lost_quorum::recovery;
+use crate::disasters::lost_quorum::recovery_hcl;
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, eventually, on, one_cluster, started};
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{assert_one_cluster, eventually, member_start_times, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const OUTPUT: &str = "output \"cluster\" {\nvalue = etcd_cluster.main\nsensitive = true\n}\n";
-const USER: &str =
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const CLUSTER_OUTPUT_HCL: &str = "output \"cluster\" {\nvalue = etcd_cluster.main\nsensitive = true\n}\n";
+const USER_HCL: &str =
     "resource \"etcd_user\" \"app\" {\ncluster = jsondecode(file(\"cluster.json\"))\nname = \"app\"\n}\n";
 
 /// Saves a plan of this configuration, and leaves a key for its apply that no server accepts.
 fn plan_and_lose_the_key(terraform: &Terraform<'_>, text: &str, options: &[&str]) -> Result<()> {
-    let own = terraform.work().join("key");
+    let own = terraform.work_dir().join("key");
     fs::copy(private_key_file(), &own)?;
     let [usual, own] = [private_key_file(), own].map(|path| path.display().to_string());
-    terraform.write("main.tf", &text.replace(&usual, &own))?;
-    terraform.coded("plan", &[options, &["-out=saved"]].concat())?.ok()?;
+    terraform.write_file("main.tf", &text.replace(&usual, &own))?;
     terraform
-        .shell("rm -f key key.pub; ssh-keygen -q -t ed25519 -N '' -f key")?
+        .run_with_codes("plan", &[options, &["-out=saved"]].concat())?
+        .expect_success()?;
+    terraform
+        .run_shell("rm -f key key.pub; ssh-keygen -q -t ed25519 -N '' -f key")?
         .ok()
         .map(drop)
 }
 
 /// Wants a destroy without a login to fail, and to keep the whole state.
-pub(crate) fn destroy_without_a_key_fails(terraform: &Terraform<'_>, text: &str) -> Result<()> {
+pub(crate) fn assert_destroy_without_key_fails(terraform: &Terraform<'_>, text: &str) -> Result<()> {
     let before = terraform.run(&["state", "list"])?.ok()?;
     plan_and_lose_the_key(terraform, text, &["-destroy"])?;
     terraform
-        .apply_elsewhere("saved")?
-        .refused("cluster-unreached", &["ETCD_ALLOW_UNREACHABLE"])?;
+        .apply_in_other_job("saved")?
+        .expect_refusal("cluster-unreached", &["ETCD_ALLOW_UNREACHABLE"])?;
     ensure!(terraform.run(&["state", "list"])?.ok()? == before);
-    terraform.write("main.tf", text)
+    terraform.write_file("main.tf", text)
 }
 
 /// A second state with a user in the cluster of the first one, and its configuration without the user.
-fn second_state<'a>(scene: &Scene<'a>, text: &str) -> Result<(Terraform<'a>, String)> {
-    scene.terraform.write("output.tf", OUTPUT)?;
+fn second_state<'a>(scene: &ClusterFixture<'a>, text: &str) -> Result<(Terraform<'a>, String)> {
+    scene.terraform.write_file("output.tf", CLUSTER_OUTPUT_HCL)?;
     scene.terraform.apply()?;
     let second = Terraform::new(scene.lab, "1.15")?;
-    second.write("cluster.json", &scene.terraform.output("cluster")?.to_string())?;
+    second.write_file("cluster.json", &scene.terraform.output_value("cluster")?.to_string())?;
     let provider = text[..text.find("resource ").unwrap_or_default()].to_owned();
-    second.configure(&(provider.clone() + USER))?;
+    second.write_config_and_init(&(provider.clone() + USER_HCL))?;
     second.apply()?;
     Ok((second, provider))
 }
 
 #[test]
 fn a_destroy_that_reaches_no_server_keeps_the_state() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-destroy")).only(&["a1"]).up()?;
-    let text = Configuration::new(&lab, &["a1"], VERSION)?.render();
-    let mut terraform = Scene::bootstrap(&lab, &["a1"])?.terraform;
-    destroy_without_a_key_fails(&terraform, &text)?;
-    terraform.nothing_to_do()?;
+    let lab = LabSpec::standard(&lab_prefix("job-destroy"))
+        .only_hosts(&["a1"])
+        .start()?;
+    let text = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
+    let mut terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
+    assert_destroy_without_key_fails(&terraform, &text)?;
+    terraform.assert_empty_plan()?;
 
     lab.power_off("a1")?;
     terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
-    terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
-    terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "false");
-    terraform.judge.accept("server-not-cleared");
     terraform
-        .apply_elsewhere("saved")?
-        .warned("server-not-cleared", &[])
+        .run_with_codes("plan", &["-destroy", "-out=saved"])?
+        .expect_success()?;
+    terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "false");
+    terraform.checker.allow_degraded_on("server-not-cleared");
+    terraform
+        .apply_in_other_job("saved")?
+        .expect_warning("server-not-cleared", &[])
         .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_that_a_job_could_not_delete_stays_in_the_state() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-user")).only(&["a1"]).up()?;
-    let text = Configuration::new(&lab, &["a1"], VERSION)?.render();
-    let (second, provider) = second_state(&Scene::bootstrap(&lab, &["a1"])?, &text)?;
+    let lab = LabSpec::standard(&lab_prefix("job-user")).only_hosts(&["a1"]).start()?;
+    let text = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
+    let (second, provider) = second_state(&ClusterFixture::bootstrap(&lab, &["a1"])?, &text)?;
     plan_and_lose_the_key(&second, &provider, &[])?;
-    second.apply_elsewhere("saved")?.refused("cluster-unreached", &[])?;
+    second
+        .apply_in_other_job("saved")?
+        .expect_refusal("cluster-unreached", &[])?;
     second.converge(&provider)?;
-    ensure!(!ctl(&lab, "a1", "user list")?.contains("app"));
+    ensure!(!run_etcdctl(&lab, "a1", "user list")?.contains("app"));
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-token")).only(&THREE[..2]).up()?;
-    let scene = Scene::bootstrap(&lab, &THREE[..2])?;
-    let alone = Configuration::new(&lab, &["a1"], VERSION)?
-        .cluster("recovery", recovery("a1", &["b1"]))
+    let lab = LabSpec::standard(&lab_prefix("job-token"))
+        .only_hosts(&THREE_HOSTS[..2])
+        .start()?;
+    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
+    let alone = Configuration::new(&lab, &["a1"], ETCD_VERSION)?
+        .with_cluster("recovery", recovery_hcl("a1", &["b1"]))
         .render();
     let (second, provider) = second_state(&scene, &alone)?;
     lab.power_off("b1")?;
     scene.terraform.converge(&alone)?;
-    second.write("cluster.json", &scene.terraform.output("cluster")?.to_string())?;
-    second.write("main.tf", &provider)?;
+    second.write_file("cluster.json", &scene.terraform.output_value("cluster")?.to_string())?;
+    second.write_file("main.tf", &provider)?;
     second
-        .coded("apply", &[])?
-        .refused("access-other-cluster", &["Put the block back", "terraform state rm"])?;
-    second.converge(&(provider.clone() + USER))?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("access-other-cluster", &["Put the block back", "terraform state rm"])?;
+    second.converge(&(provider.clone() + USER_HCL))?;
     second.converge(&provider)?;
-    ensure!(!ctl(&lab, "a1", "user list")?.contains("app"));
+    ensure!(!run_etcdctl(&lab, "a1", "user list")?.contains("app"));
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_recovery_marks_no_member_as_lost() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-back")).only(&THREE).up()?;
-    let terraform = Scene::bootstrap(&lab, &THREE)?.terraform;
-    let alone = Configuration::new(&lab, &["a1"], VERSION)?.cluster("recovery", recovery("a1", &THREE[1..]));
-    lab.power_off_together(&THREE[1..])?;
-    terraform.write("main.tf", &alone.render())?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
-    lab.power_on_together(&THREE[1..])?;
-    eventually("all are back", || one_cluster(&lab, &THREE).map(|_| true))?;
-    let refused = terraform.apply_elsewhere("saved")?;
-    terraform.converge(&Configuration::new(&lab, &THREE[..2], VERSION)?.render())?;
+    let lab = LabSpec::standard(&lab_prefix("job-back"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?.terraform;
+    let alone = Configuration::new(&lab, &["a1"], ETCD_VERSION)?
+        .with_cluster("recovery", recovery_hcl("a1", &THREE_HOSTS[1..]));
+    lab.power_off_together(&THREE_HOSTS[1..])?;
+    terraform.write_file("main.tf", &alone.render())?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
+    lab.power_on_together(&THREE_HOSTS[1..])?;
+    eventually("all are back", || assert_one_cluster(&lab, &THREE_HOSTS).map(|_| true))?;
+    let refused = terraform.apply_in_other_job("saved")?;
+    terraform.converge(&Configuration::new(&lab, &THREE_HOSTS[..2], ETCD_VERSION)?.render())?;
     terraform.destroy()?;
-    refused.refused("leaving-not-lost", &["remove `recovery`"]).map(drop)
+    refused
+        .expect_refusal("leaving-not-lost", &["remove `recovery`"])
+        .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-due")).only(&["a1"]).up()?;
-    let plain = Configuration::new(&lab, &["a1"], VERSION)?;
-    let terraform = Scene::bootstrap_with_config(&lab, &["a1"], &plain)?.terraform;
+    let lab = LabSpec::standard(&lab_prefix("job-due")).only_hosts(&["a1"]).start()?;
+    let plain = Configuration::new(&lab, &["a1"], ETCD_VERSION)?;
+    let terraform = ClusterFixture::bootstrap_with_config(&lab, &["a1"], &plain)?.terraform;
     let certificate = "resource \"etcd_client_certificate\" \"app\" {\ncluster = etcd_cluster.main\ncommon_name = \"app\"\n\
         lifetime = \"1h\"\nrenew_before = \"59m\"\n}\n";
-    terraform.write("client.tf", certificate)?;
+    terraform.write_file("client.tf", certificate)?;
     terraform.apply()?;
     let issued = || anyhow::Ok(terraform.attributes("etcd_client_certificate.app")?["expires_at"].take());
     let first = issued()?;
     // Terraform plans a resource again at its apply only if it changes.
-    terraform.write(
+    terraform.write_file(
         "main.tf",
         &plain
-            .cluster("tls", "{ extra_names = [\"etcd.example.com\"] }")
+            .with_cluster("tls", "{ extra_names = [\"etcd.example.com\"] }")
             .render(),
     )?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
     let is_due = format!("[ $(date +%s) -gt $(($(date -d {first} +%s) - 59 * 60)) ]");
-    eventually("it is due", || on(&lab, "a1", &is_due).map(|_| true))?;
-    terraform.apply_elsewhere("saved")?.ok()?;
+    eventually("it is due", || run_on(&lab, "a1", &is_due).map(|_| true))?;
+    terraform.apply_in_other_job("saved")?.expect_success()?;
     ensure!(issued()? == first, "the apply did more than its plan showed");
     terraform.apply()?;
     ensure!(issued()? != first, "it was not renewed");
@@ -156,65 +171,70 @@ fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> {
-    let lab = Builder::standard(&prefix("promise")).only(&["a1"]).up()?;
-    let terraform = Scene::bootstrap(&lab, &["a1"])?.terraform;
+    let lab = LabSpec::standard(&lab_prefix("promise")).only_hosts(&["a1"]).start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
     let plan = |days: u32| -> Result<()> {
-        let changed = Configuration::new(&lab, &["a1"], VERSION)?.member("renew_before", format!("\"{days}d\""));
-        terraform.write("main.tf", &changed.render())?;
-        let plan = terraform.coded("plan", &["-out=saved"])?.ok()?;
-        ensure!(plan.text().contains("no restart"), "{plan}");
+        let changed =
+            Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_member("renew_before", format!("\"{days}d\""));
+        terraform.write_file("main.tf", &changed.render())?;
+        let plan = terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
+        ensure!(plan.flat_text().contains("no restart"), "{plan}");
         Ok(())
     };
     let other_ca = "cd /etc/etcd/main/pki; cat peer-ca.crt >>client-ca.crt";
     plan(10)?;
-    on(&lab, "a1", other_ca)?;
-    let before = started(&lab, &["a1"])?;
+    run_on(&lab, "a1", other_ca)?;
+    let before = member_start_times(&lab, &["a1"])?;
     terraform
-        .apply_elsewhere("saved")?
-        .refused("member-changed-since-plan", &["authorities"])?;
-    ensure!(started(&lab, &["a1"])? == before);
+        .apply_in_other_job("saved")?
+        .expect_refusal("member-changed-since-plan", &["authorities"])?;
+    ensure!(member_start_times(&lab, &["a1"])? == before);
     ensure!(terraform.apply()?.contains("restarts: drift"));
 
     // Another apply was interrupted before its restart.
     plan(11)?;
-    on(&lab, "a1", &format!("{other_ca}; touch /etc/etcd/main/restart-pending"))?;
-    terraform.apply_elsewhere("saved")?.ok()?;
-    terraform.nothing_to_do()
+    run_on(&lab, "a1", &format!("{other_ca}; touch /etc/etcd/main/restart-pending"))?;
+    terraform.apply_in_other_job("saved")?.expect_success()?;
+    terraform.assert_empty_plan()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn what_changed_since_the_plan_causes_no_restart_and_hides_no_quorum() -> Result<()> {
-    let lab = Builder::standard(&prefix("job-since")).only(&THREE).up()?;
-    let terraform = Scene::bootstrap(&lab, &THREE)?.terraform;
-    let text = Configuration::new(&lab, &THREE, VERSION)?
-        .member("on_destroy", "\"delete_data\"")
+fn drift_since_the_plan_causes_no_restart_and_hides_no_unreachable_quorum() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("job-since"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?.terraform;
+    let text = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
+        .with_member("on_destroy", "\"delete_data\"")
         .render();
-    terraform.write("main.tf", &text)?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
-    on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
-    let before = started(&lab, &THREE)?;
+    terraform.write_file("main.tf", &text)?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
+    run_on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
+    let before = member_start_times(&lab, &THREE_HOSTS)?;
     terraform
-        .apply_elsewhere("saved")?
-        .refused("member-changed-since-plan", &["terraform plan"])?;
-    ensure!(started(&lab, &THREE)? == before);
+        .apply_in_other_job("saved")?
+        .expect_refusal("member-changed-since-plan", &["terraform plan"])?;
+    ensure!(member_start_times(&lab, &THREE_HOSTS)? == before);
     terraform.converge(&text)?;
 
     // A plan that could not inspect a server promises nothing about it.
-    on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
+    run_on(&lab, "b1", "echo 'snapshot-count: 20000' >>/etc/etcd/main/etcd.yaml")?;
     lab.stop_sshd("b1")?;
-    terraform.write("main.tf", &text.replace("delete_data", "keep_data"))?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    terraform.write_file("main.tf", &text.replace("delete_data", "keep_data"))?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
     lab.start_sshd("b1")?;
-    terraform.apply_elsewhere("saved")?.ok()?;
-    terraform.nothing_to_do()?;
+    terraform.apply_in_other_job("saved")?.expect_success()?;
+    terraform.assert_empty_plan()?;
 
-    terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
-    THREE[1..].iter().try_for_each(|host| lab.stop_sshd(host))?;
     terraform
-        .apply_elsewhere("saved")?
-        .refused("quorum-unreached", &["b1, c1"])?;
-    one_cluster(&lab, &THREE)?;
-    THREE[1..].iter().try_for_each(|host| lab.start_sshd(host))?;
+        .run_with_codes("plan", &["-destroy", "-out=saved"])?
+        .expect_success()?;
+    THREE_HOSTS[1..].iter().try_for_each(|host| lab.stop_sshd(host))?;
+    terraform
+        .apply_in_other_job("saved")?
+        .expect_refusal("quorum-unreached", &["b1, c1"])?;
+    assert_one_cluster(&lab, &THREE_HOSTS)?;
+    THREE_HOSTS[1..].iter().try_for_each(|host| lab.start_sshd(host))?;
     terraform.destroy().map(drop)
 }

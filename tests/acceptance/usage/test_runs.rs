@@ -1,17 +1,17 @@
 //! `terraform test`: several runs and a teardown, which Terraform 1.15 has one process of the provider do.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::leftovers;
-use crate::harness::scene::VERSION;
-use crate::harness::terraform::{Terraform, programs};
-use crate::prefix;
+use crate::harness::fixture::ETCD_VERSION;
+use crate::harness::observe::leftovers;
+use crate::harness::terraform::{Terraform, tested_cli_versions};
+use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-const RUNS: &str = r#"
+const TEST_RUNS_HCL: &str = r#"
 run "founds" {
   variables {
     members = ["a1", "b1"]
@@ -43,22 +43,22 @@ run "looks" {
 }
 "#;
 
-fn runs_and_teardown(minor: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(&format!("test-{}", minor.replace('.', "-"))))
-        .only(&HOSTS)
-        .up()?;
+fn check_terraform_test_runs(minor: &str) -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix(&format!("test-{}", minor.replace('.', "-"))))
+        .only_hosts(&HOSTS)
+        .start()?;
     let terraform = Terraform::new(&lab, minor)?;
-    let member = Configuration::new(&lab, &HOSTS, VERSION)?;
-    let member = member.member("config", "{ \"max-txn-ops\" = tostring(120 + var.quota) }");
+    let member = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    let member = member.with_member("config", "{ \"max-txn-ops\" = tostring(120 + var.quota) }");
     let text = member.render() + "variable \"quota\" { default = 2 }\nvariable \"members\" { default = [\"a1\"] }\n";
     let text = text.replace(r#"toset(["a1", "b1", "c1"])"#, "toset(var.members)");
     // Where the test itself has the provider's configuration, 1.15 has one process of the provider for all of it.
     let begin = text.find("provider \"etcd\"").unwrap_or_default();
     let end = text.find("resource \"etcd_server\"").unwrap_or_default();
     let provider = text[begin..end].to_owned();
-    terraform.configure(&text.replace(&provider, ""))?;
-    std::fs::create_dir_all(terraform.work().join("tests"))?;
-    terraform.write("tests/cluster.tftest.hcl", &(provider + RUNS))?;
+    terraform.write_config_and_init(&text.replace(&provider, ""))?;
+    std::fs::create_dir_all(terraform.work_dir().join("tests"))?;
+    terraform.write_file("tests/cluster.tftest.hcl", &(provider + TEST_RUNS_HCL))?;
     let said = terraform.run(&["test", "-no-color"])?;
     ensure!(said.success(), "{minor}: {}{}", said.stdout, said.stderr);
     for host in HOSTS {
@@ -69,14 +69,14 @@ fn runs_and_teardown(minor: &str) -> Result<()> {
 }
 
 #[test]
-fn runs_end_with_a_teardown() -> Result<()> {
-    runs_and_teardown("1.15")
+fn terraform_test_runs_end_with_a_teardown() -> Result<()> {
+    check_terraform_test_runs("1.15")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow opentofu"]
-fn runs_of_the_other_programs_end_with_a_teardown() -> Result<()> {
-    programs()
+fn test_runs_of_other_cli_versions_end_with_a_teardown() -> Result<()> {
+    tested_cli_versions()
         .filter(|minor| *minor != "1.15")
-        .try_for_each(runs_and_teardown)
+        .try_for_each(check_terraform_test_runs)
 }

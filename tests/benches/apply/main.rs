@@ -5,8 +5,8 @@
 
 #[path = "../memory.rs"]
 mod memory;
+mod openssh_baseline;
 mod plans;
-mod pushed;
 mod table;
 mod terraform;
 
@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use etcd_lab::{Builder, Delay, Lab, System, build_root, offline, private_key_file};
+use etcd_lab::{Delay, Lab, LabSpec, System, build_root, offline, private_key_file};
 use serde_json::{Map, Value, json};
 
-use crate::pushed::Gathered;
+use crate::openssh_baseline::InstallScript;
 use crate::table::Times;
 use crate::terraform::Terraform;
 
-const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
+const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 
 /// Measures how long it takes to form a cluster in the lab, in three ways.
 #[derive(Parser)]
@@ -44,7 +44,7 @@ struct Arguments {
     #[arg(long, default_value = "1.11")]
     terraform: String,
     /// Another build of the provider. If it is given more than once, the builds run by turns.
-    #[arg(long, default_value = PROVIDER)]
+    #[arg(long, default_value = PROVIDER_BINARY)]
     provider: Vec<PathBuf>,
     /// Fail when a provider's median is more than this many times OpenSSH's.
     #[arg(long)]
@@ -69,10 +69,10 @@ fn measure(arguments: &Arguments) -> Result<()> {
         return arguments
             .plans
             .iter()
-            .try_for_each(|clusters| plans::measure(arguments, *clusters));
+            .try_for_each(|clusters| plans::measure_plans(arguments, *clusters));
     }
     let hosts: Vec<&str> = arguments.hosts.iter().map(String::as_str).collect();
-    let lab = Builder::standard("bench").only(&hosts).up()?;
+    let lab = LabSpec::standard("bench").only_hosts(&hosts).start()?;
     ensure!(
         lab.hosts().len() == hosts.len(),
         "--hosts: the lab has {:?} of these",
@@ -80,15 +80,15 @@ fn measure(arguments: &Arguments) -> Result<()> {
     );
     let bench = Bench::new(&lab, arguments)?;
     let mut slow = Vec::new();
-    print_and_flush(&table::head(hosts.len(), &arguments.etcd, &arguments.provider))?;
+    print_and_flush(&table::render_header(hosts.len(), &arguments.etcd, &arguments.provider))?;
     for rtt in &arguments.rtt {
-        lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
+        lab.set_all_link_delays(Delay::ms(rtt / 2.0))?;
         let times = bench.measure(arguments.rounds)?;
         print_and_flush(&times.render(*rtt))?;
         if let Some(limit) = arguments.at_most
-            && times.ratio() > limit
+            && times.ratio_to_openssh() > limit
         {
-            slow.push(format!("{:.2} times OpenSSH's at {rtt} ms", times.ratio()));
+            slow.push(format!("{:.2} times OpenSSH's at {rtt} ms", times.ratio_to_openssh()));
         }
     }
     if !slow.is_empty() {
@@ -103,13 +103,13 @@ struct Bench<'a> {
     etcd: &'a str,
     providers: Vec<Terraform<'a>>,
     provisioners: Terraform<'a>,
-    gathered: Vec<Gathered>,
+    install_scripts: Vec<InstallScript>,
 }
 
 impl<'a> Bench<'a> {
     /// Prepares the three ways. The first provider forms a cluster once, uncounted: its files are what the others push.
     fn new(lab: &'a Lab, arguments: &'a Arguments) -> Result<Self> {
-        let variables = variables(lab, arguments)?;
+        let variables = terraform_variables(lab, arguments)?;
         let mut providers = Vec::new();
         for path in &arguments.provider {
             let provider = Terraform::new(lab, &arguments.terraform, path, include_str!("provider.tf"))?;
@@ -117,7 +117,7 @@ impl<'a> Bench<'a> {
             providers.push(provider);
         }
         providers[0].apply()?;
-        let gathered = pushed::gather(lab)?;
+        let install_scripts = openssh_baseline::gather_install_scripts(lab)?;
         let provisioners = Terraform::new(
             lab,
             &arguments.terraform,
@@ -125,8 +125,8 @@ impl<'a> Bench<'a> {
             include_str!("provisioners.tf"),
         )?;
         let mut scripts = Map::new();
-        for member in &gathered {
-            let file = provisioners.write(&format!("install-{}.sh", member.host), &member.script)?;
+        for member in &install_scripts {
+            let file = provisioners.write_file(&format!("install-{}.sh", member.host), &member.script)?;
             let server = json!({ "public": public_address(lab, &member.host)?, "script": file });
             scripts.insert(member.host.clone(), server);
         }
@@ -136,7 +136,7 @@ impl<'a> Bench<'a> {
             etcd: &arguments.etcd,
             providers,
             provisioners,
-            gathered,
+            install_scripts,
         };
         bench.clean_up()?;
         Ok(bench)
@@ -149,38 +149,39 @@ impl<'a> Bench<'a> {
             ..Times::default()
         };
         for _ in 0..rounds {
-            times
-                .openssh
-                .push(self.time("OpenSSH", || pushed::push(self.lab, &self.gathered))?);
+            times.openssh.push(self.time_bootstrap("OpenSSH", || {
+                openssh_baseline::run_install_scripts(self.lab, &self.install_scripts)
+            })?);
             for (index, provider) in self.providers.iter().enumerate() {
                 let way = table::provider_name(index, self.providers.len());
-                times.providers[index].push(self.time(&way, || provider.apply())?);
+                times.providers[index].push(self.time_bootstrap(&way, || provider.apply())?);
             }
             times
                 .provisioners
-                .push(self.time("provisioners", || self.provisioners.apply())?);
+                .push(self.time_bootstrap("provisioners", || self.provisioners.apply())?);
         }
         Ok(times)
     }
 
-    fn time(&self, way: &str, form: impl FnOnce() -> Result<()>) -> Result<Duration> {
+    fn time_bootstrap(&self, way: &str, form: impl FnOnce() -> Result<()>) -> Result<Duration> {
         let start = Instant::now();
         form().with_context(|| format!("forming the cluster by {way}"))?;
         let took = start.elapsed();
         // A way that is quick because it did not do its work is not quick.
-        pushed::healthy(self.lab, self.etcd).with_context(|| format!("the cluster formed by {way}"))?;
+        openssh_baseline::assert_cluster_healthy(self.lab, self.etcd)
+            .with_context(|| format!("the cluster formed by {way}"))?;
         self.clean_up()?;
         Ok(took)
     }
 
     fn clean_up(&self) -> Result<()> {
-        pushed::clean_up_servers(self.lab)?;
-        self.providers.iter().try_for_each(Terraform::forget)?;
-        self.provisioners.forget()
+        openssh_baseline::clean_up_servers(self.lab)?;
+        self.providers.iter().try_for_each(Terraform::delete_state)?;
+        self.provisioners.delete_state()
     }
 }
 
-fn variables(lab: &Lab, arguments: &Arguments) -> Result<Value> {
+fn terraform_variables(lab: &Lab, arguments: &Arguments) -> Result<Value> {
     let mut servers = Map::new();
     for host in lab.hosts() {
         let server = json!({

@@ -3,22 +3,25 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use etcd_lab::{Builder, Delay, HostSpec, Lab};
+use etcd_lab::{Delay, HostSpec, Lab, LabSpec};
 
-use crate::pushed::{self, Gathered};
+use crate::openssh_baseline::{self, InstallScript};
 use crate::table::{median, provider_name};
 use crate::terraform::Terraform;
-use crate::{Arguments, print_and_flush, variables};
+use crate::{Arguments, print_and_flush, terraform_variables};
 
 /// Each cluster needs ports of its own, so every host has a public address.
 fn lab() -> Result<Lab> {
     let c1 = HostSpec::new("c1", "C", [192, 168, 7, 31]).one_to_one([203, 0, 113, 31]);
-    Builder::standard("bench").only(&["a1", "b1"]).host(c1).up()
+    LabSpec::standard("bench")
+        .only_hosts(&["a1", "b1"])
+        .with_host(c1)
+        .start()
 }
 
-pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
+pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()> {
     let lab = lab()?;
-    let mut variables = variables(&lab, arguments)?;
+    let mut variables = terraform_variables(&lab, arguments)?;
     variables["clusters"] = clusters.into();
     let mut providers: Vec<Terraform<'_>> = Vec::new();
     for path in &arguments.provider {
@@ -30,11 +33,11 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
         }
         providers.push(provider);
     }
-    let look = |host: &str| Gathered {
+    let look = |host: &str| InstallScript {
         host: host.to_owned(),
         script: include_str!("look.sh").to_owned(),
     };
-    let looks: Vec<Gathered> = lab.hosts().into_iter().map(look).collect();
+    let looks: Vec<InstallScript> = lab.hosts().into_iter().map(look).collect();
     print_and_flush(&format!(
         "a plan without changes: {} members in {clusters} clusters; seconds\n{:>8}  {:<14} {:>8} {:>8} {:>8} {:>10} {:>12} {:>8}\n",
         clusters * looks.len(),
@@ -49,12 +52,12 @@ pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
     ))?;
     let mut nearest: Option<(f64, Vec<f64>)> = None;
     for rtt in &arguments.rtt {
-        lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
+        lab.set_all_link_delays(Delay::ms(rtt / 2.0))?;
         let mut ways = vec![Vec::new(); 1 + providers.len()];
         for _ in 0..arguments.rounds {
-            ways[0].push(time(|| pushed::push(&lab, &looks)).context("looking by OpenSSH")?);
+            ways[0].push(time(|| openssh_baseline::run_install_scripts(&lab, &looks)).context("looking by OpenSSH")?);
             for (times, provider) in ways[1..].iter_mut().zip(&providers) {
-                times.push(time(|| provider.plan_nothing())?);
+                times.push(time(|| provider.run_empty_plan())?);
             }
         }
         let medians: Vec<f64> = ways.iter().map(|times| median(times)).collect();

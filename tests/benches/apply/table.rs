@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::PROVIDER;
+use crate::PROVIDER_BINARY;
 
 /// The times of each way at one round-trip time, in the order in which they were measured.
 #[derive(Default)]
@@ -27,12 +27,12 @@ pub(crate) fn provider_name(index: usize, count: usize) -> String {
 }
 
 /// The providers' paths, the title and the columns' names.
-pub(crate) fn head(members: usize, etcd: &str, providers: &[PathBuf]) -> String {
+pub(crate) fn render_header(members: usize, etcd: &str, providers: &[PathBuf]) -> String {
     let mut paths = String::new();
     for (index, path) in providers.iter().enumerate() {
         let _ = writeln!(paths, "{}: {}", provider_name(index, providers.len()), path.display());
     }
-    let profile = if cfg!(debug_assertions) && providers.iter().any(|path| path == Path::new(PROVIDER)) {
+    let profile = if cfg!(debug_assertions) && providers.iter().any(|path| path == Path::new(PROVIDER_BINARY)) {
         ", UNOPTIMIZED BUILD"
     } else {
         ""
@@ -46,7 +46,7 @@ pub(crate) fn head(members: usize, etcd: &str, providers: &[PathBuf]) -> String 
 
 impl Times {
     /// How many times OpenSSH's median the slowest provider's is.
-    pub(crate) fn ratio(&self) -> f64 {
+    pub(crate) fn ratio_to_openssh(&self) -> f64 {
         let medians = self.providers.iter().map(|times| median(times));
         medians.fold(0.0, f64::max) / median(&self.openssh)
     }
@@ -54,7 +54,7 @@ impl Times {
     /// A line for each way.
     pub(crate) fn render(&self, rtt: f64) -> String {
         let line = |way: &str, times: &[Duration]| {
-            let sorted = sorted(times);
+            let sorted = sorted_seconds(times);
             let (least, most) = (
                 sorted.first().copied().unwrap_or(f64::NAN),
                 sorted.last().copied().unwrap_or(f64::NAN),
@@ -74,14 +74,14 @@ impl Times {
     }
 }
 
-fn sorted(times: &[Duration]) -> Vec<f64> {
+fn sorted_seconds(times: &[Duration]) -> Vec<f64> {
     let mut seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
     seconds.sort_by(f64::total_cmp);
     seconds
 }
 
 pub(crate) fn median(times: &[Duration]) -> f64 {
-    let sorted = sorted(times);
+    let sorted = sorted_seconds(times);
     let middle = sorted.len() / 2;
     match sorted.len() {
         0 => f64::NAN,

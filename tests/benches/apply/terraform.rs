@@ -6,17 +6,17 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use etcd_lab::{Lab, cache_folder};
+use etcd_lab::{Lab, cache_dir};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const PLAN: [&str; 4] = ["plan", "-detailed-exitcode", "-input=false", "-no-color"];
+const PLAN_ARGUMENTS: [&str; 4] = ["plan", "-detailed-exitcode", "-input=false", "-no-color"];
 
 /// One configuration and its state.
 pub(crate) struct Terraform<'a> {
     lab: &'a Lab,
     program: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl<'a> Terraform<'a> {
@@ -25,14 +25,14 @@ impl<'a> Terraform<'a> {
         let provider = provider
             .canonicalize()
             .with_context(|| format!("--provider {}", provider.display()))?;
-        let program = cache_folder().join("terraform").join(minor).join("terraform");
+        let program = cache_dir().join("terraform").join(minor).join("terraform");
         ensure!(program.exists(), "there is no {}: run tests/setup", program.display());
         let terraform = Self {
             lab,
             program,
-            folder: tempfile::Builder::new().prefix("benchmark-").tempdir()?,
+            dir: tempfile::Builder::new().prefix("benchmark-").tempdir()?,
         };
-        let mirror = terraform.folder.path().join("mirror");
+        let mirror = terraform.dir.path().join("mirror");
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -49,15 +49,15 @@ impl<'a> Terraform<'a> {
             "disable_checkpoint = true\nprovider_installation {{\n  filesystem_mirror {{\n    path = {:?}\n  }}\n}}\n",
             mirror.display().to_string()
         );
-        fs::write(terraform.settings(), settings)?;
-        fs::create_dir(terraform.work())?;
-        terraform.write("main.tf", configuration)?;
+        fs::write(terraform.cli_config_path(), settings)?;
+        fs::create_dir(terraform.work_dir())?;
+        terraform.write_file("main.tf", configuration)?;
         Ok(terraform)
     }
 
     /// Gives the configuration its variables and runs `terraform init`.
     pub(crate) fn prepare(&self, variables: &Value) -> Result<()> {
-        self.write("terraform.tfvars.json", &variables.to_string())?;
+        self.write_file("terraform.tfvars.json", &variables.to_string())?;
         self.run(&["init", "-input=false", "-no-color"])
     }
 
@@ -67,13 +67,13 @@ impl<'a> Terraform<'a> {
     }
 
     /// `terraform plan`, which has to find nothing to do.
-    pub(crate) fn plan_nothing(&self) -> Result<()> {
-        self.run(&PLAN)
+    pub(crate) fn run_empty_plan(&self) -> Result<()> {
+        self.run(&PLAN_ARGUMENTS)
     }
 
     /// The most memory that the provider has during a plan, in MB.
     pub(crate) fn peak_plan_memory_mb(&self) -> Result<f64> {
-        let mut plan = self.command(&PLAN).stdout(Stdio::null()).spawn()?;
+        let mut plan = self.command(&PLAN_ARGUMENTS).stdout(Stdio::null()).spawn()?;
         let mut most: f64 = 0.0;
         while plan.try_wait()?.is_none() {
             most = most.max(crate::memory::provider_memory_mb(plan.id()));
@@ -83,14 +83,14 @@ impl<'a> Terraform<'a> {
     }
 
     pub(crate) fn copy_state_from(&self, other: &Self) -> Result<()> {
-        let [from, to] = [other, self].map(|one| one.work().join("terraform.tfstate"));
+        let [from, to] = [other, self].map(|one| one.work_dir().join("terraform.tfstate"));
         Ok(fs::copy(from, to).map(drop)?)
     }
 
     /// Removes the state: the servers were cleared behind Terraform's back.
-    pub(crate) fn forget(&self) -> Result<()> {
+    pub(crate) fn delete_state(&self) -> Result<()> {
         for name in ["terraform.tfstate", "terraform.tfstate.backup"] {
-            let file = self.work().join(name);
+            let file = self.work_dir().join(name);
             if file.exists() {
                 fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
             }
@@ -99,26 +99,26 @@ impl<'a> Terraform<'a> {
     }
 
     /// Writes a file beside the configuration and says where it is.
-    pub(crate) fn write(&self, name: &str, text: &str) -> Result<PathBuf> {
-        let file = self.work().join(name);
+    pub(crate) fn write_file(&self, name: &str, text: &str) -> Result<PathBuf> {
+        let file = self.work_dir().join(name);
         fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
         Ok(file)
     }
 
-    fn work(&self) -> PathBuf {
-        self.folder.path().join("work")
+    fn work_dir(&self) -> PathBuf {
+        self.dir.path().join("work")
     }
 
-    fn settings(&self) -> PathBuf {
-        self.folder.path().join("terraformrc")
+    fn cli_config_path(&self) -> PathBuf {
+        self.dir.path().join("terraformrc")
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.lab.controller(&self.program.display().to_string());
+        let mut command = self.lab.controller_command(&self.program.display().to_string());
         command
             .args(arguments)
-            .current_dir(self.work())
-            .env("TF_CLI_CONFIG_FILE", self.settings())
+            .current_dir(self.work_dir())
+            .env("TF_CLI_CONFIG_FILE", self.cli_config_path())
             .env("TF_IN_AUTOMATION", "1")
             .env_remove("TF_LOG")
             .stdin(Stdio::null());

@@ -49,7 +49,7 @@ impl Cgroup {
     /// The processes in it and below.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let mut all = Vec::new();
-        for folder in below(&self.0) {
+        for folder in dirs_deepest_first(&self.0) {
             let text = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
             all.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));
         }
@@ -58,14 +58,14 @@ impl Cgroup {
 
     /// Kills everything at once and removes the folders. The kernel refuses to remove one while a killed process is still on its
     /// way out, hence the patience.
-    pub(crate) fn kill(&self) -> Result<()> {
+    pub(crate) fn kill_and_remove(&self) -> Result<()> {
         if !self.exists() {
             return Ok(());
         }
         let until = Instant::now() + Duration::from_secs(10);
         loop {
             fs::write(self.0.join("cgroup.kill"), "1").ok();
-            for folder in below(&self.0) {
+            for folder in dirs_deepest_first(&self.0) {
                 fs::remove_dir(folder).ok();
             }
             if !self.exists() {
@@ -80,11 +80,11 @@ impl Cgroup {
 }
 
 /// The folder and all below it, deepest first.
-fn below(folder: &Path) -> Vec<PathBuf> {
+fn dirs_deepest_first(folder: &Path) -> Vec<PathBuf> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            all.extend(below(&entry.path()));
+            all.extend(dirs_deepest_first(&entry.path()));
         }
     }
     all.push(folder.to_path_buf());

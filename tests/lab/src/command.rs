@@ -53,7 +53,7 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
         std::thread::spawn(move || stdin.write_all(&input).ok());
     }
     let done = Arc::new(AtomicBool::new(false));
-    go_on_if_stopped(child.id(), Arc::clone(&done));
+    resume_if_stopped(child.id(), Arc::clone(&done));
     let ended = child.wait_with_output().context(context);
     done.store(true, Ordering::Relaxed);
     let ended = ended?;
@@ -69,7 +69,7 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
 
 /// A host that shuts down stops all its processes for a moment. nsenter stops itself then (util-linux, `continue_as_child`), outside of the host,
 /// where nothing resumes it. Its child could never be reaped, and the host would never be down.
-fn go_on_if_stopped(program: u32, done: Arc<AtomicBool>) {
+fn resume_if_stopped(program: u32, done: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         while !done.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(200));
@@ -86,7 +86,7 @@ fn go_on_if_stopped(program: u32, done: Arc<AtomicBool>) {
 }
 
 /// Runs `command` and wants exit code 0.
-pub(crate) fn must(command: &mut Command, input: &str) -> Result<String> {
+pub(crate) fn run_checked(command: &mut Command, input: &str) -> Result<String> {
     let output = run(command, input.as_bytes())?;
     output.ok().with_context(|| command_line(command))
 }

@@ -8,29 +8,29 @@ use anyhow::{Context, Result, ensure};
 
 use crate::Lab;
 use crate::cgroup::{Cgroup, mount_point};
-use crate::command::must;
+use crate::command::run_checked;
 
 /// Where the hierarchy of block devices is on machines that have the old one.
-const OLD: &str = "/sys/fs/cgroup/blkio";
+const BLKIO_CGROUP_V1: &str = "/sys/fs/cgroup/blkio";
 
 impl Lab {
     /// Puts a disk of its own at `place`, which takes so many writes in a second. It goes with the host's power.
     ///
     /// # Errors
     /// When the host is off, or this machine has no limits for block devices.
-    pub fn slow_disk(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
+    pub fn mount_slow_disk(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
         let machine = self.machine(host)?;
-        let file = self.folder.join(format!("{host}.disk"));
+        let file = self.dir.join(format!("{host}.disk"));
         fs::File::create(&file)
             .and_then(|file| file.set_len(1 << 32))
             .with_context(|| format!("making {}", file.display()))?;
-        must(
+        run_checked(
             Command::new("mkfs.ext4")
                 .args(["-q", "-O", "^has_journal", "-E", "lazy_itable_init=1"])
                 .arg(&file),
             "",
         )?;
-        let device = must(Command::new("losetup").args(["--find", "--show"]).arg(&file), "")?;
+        let device = run_checked(Command::new("losetup").args(["--find", "--show"]).arg(&file), "")?;
         let device = device.trim();
         let name = device.rsplit('/').next().unwrap_or_default();
         let number = fs::read_to_string(format!("/sys/block/{name}/dev")).context("reading the device's number")?;
@@ -40,22 +40,22 @@ impl Lab {
         let mount = format!("mkdir -p {place} && mknod {node} b {major} {minor} && mount {node} {place} && rm {node}");
         let mounted = machine.exec(&mount, b"").and_then(crate::Output::ok);
         // It goes away with its last user.
-        must(Command::new("losetup").args(["--detach", device]), "")?;
+        run_checked(Command::new("losetup").args(["--detach", device]), "")?;
         mounted.with_context(|| format!("mounting a disk on {host}"))?;
-        limit(&machine.cgroup, &self.spec.prefix, host, number, writes_per_second)
+        apply_write_limit(&machine.cgroup, &self.spec.prefix, host, number, writes_per_second)
     }
 
-    /// Lets the disk that [`Lab::slow_disk`] has put at `place` take another number of writes from now on.
+    /// Lets the disk that [`Lab::mount_slow_disk`] has put at `place` take another number of writes from now on.
     ///
     /// # Errors
     /// As there, or when no such disk is at `place`.
-    pub fn limit_disk(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
+    pub fn set_disk_write_limit(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
         let machine = self.machine(host)?;
         let number = machine
             .exec(&format!("mountpoint -d {place}"), b"")?
             .ok()
             .with_context(|| format!("{host} has no disk at {place}"))?;
-        limit(
+        apply_write_limit(
             &machine.cgroup,
             &self.spec.prefix,
             host,
@@ -65,8 +65,8 @@ impl Lab {
     }
 }
 
-fn limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, writes_per_second: u32) -> Result<()> {
-    if !Path::new(OLD).join("cgroup.procs").exists() {
+fn apply_write_limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, writes_per_second: u32) -> Result<()> {
+    if !Path::new(BLKIO_CGROUP_V1).join("cgroup.procs").exists() {
         let mut above = mount_point()?;
         let inner = cgroup
             .0
@@ -80,7 +80,7 @@ fn limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, writes_per_sec
         return fs::write(cgroup.0.join("io.max"), format!("{device} wiops={writes_per_second}"))
             .context("limiting the host's writes");
     }
-    let group = old_group(prefix, host);
+    let group = blkio_v1_group(prefix, host);
     fs::create_dir_all(&group).with_context(|| format!("making {}", group.display()))?;
     let rule = group.join("blkio.throttle.write_iops_device");
     fs::write(&rule, format!("{device} {writes_per_second}")).with_context(|| format!("writing {}", rule.display()))?;
@@ -93,14 +93,14 @@ fn limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, writes_per_sec
     Ok(())
 }
 
-fn old_group(prefix: &str, host: &str) -> PathBuf {
-    Path::new(OLD).join(format!("etcd-lab.{prefix}.{host}"))
+fn blkio_v1_group(prefix: &str, host: &str) -> PathBuf {
+    Path::new(BLKIO_CGROUP_V1).join(format!("etcd-lab.{prefix}.{host}"))
 }
 
 /// Removes the limits of a lab whose processes have ended.
-pub(crate) fn forget_limits(prefix: &str) {
+pub(crate) fn remove_write_limits(prefix: &str) {
     let start = format!("etcd-lab.{prefix}.");
-    for entry in fs::read_dir(OLD).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(BLKIO_CGROUP_V1).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(&start) {
             fs::remove_dir(entry.path()).ok();
         }

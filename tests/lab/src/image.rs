@@ -9,14 +9,14 @@ use clap::ValueEnum as _;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::PASSWORD;
-use crate::command::must;
+use crate::command::run_checked;
 use crate::offline::is_confined;
 use crate::spec::System;
 
-const SCRIPT: &str = include_str!("image.sh");
+const BUILD_ROOT_SCRIPT: &str = include_str!("image.sh");
 
 /// Where the downloads of `tests/setup` and the lab's root are: `${XDG_CACHE_HOME:-~/.cache}/terraform-provider-etcd`.
-pub fn cache_folder() -> PathBuf {
+pub fn cache_dir() -> PathBuf {
     let set = |name: &str| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
@@ -28,12 +28,12 @@ pub fn cache_folder() -> PathBuf {
 
 /// The private key that opens every user's account on every host.
 pub fn private_key_file() -> PathBuf {
-    cache_folder().join("lab/id_ed25519")
+    cache_dir().join("lab/id_ed25519")
 }
 
 impl System {
     /// Debian's name of the release, and the packages that only this system has.
-    fn release(self) -> (&'static str, String) {
+    fn release_and_packages(self) -> (&'static str, String) {
         let with_systemd = |packages| format!("systemd,systemd-sysv,dbus,libpam-systemd,{packages}");
         match self {
             Self::Debian12 => ("bookworm", with_systemd("sudo")),
@@ -58,21 +58,21 @@ impl System {
 /// Without root or a network.
 pub fn build_root(system: System) -> Result<()> {
     if system.is_vm() {
-        ensure_disk(system)
+        ensure_vm_disk(system)
     } else {
-        ensure(system)
+        ensure_root(system)
     }
     .map(drop)
 }
 
 /// The root that hosts with this system share, made now if it isn't there.
-pub(crate) fn ensure(system: System) -> Result<PathBuf> {
-    let folder = cache_folder().join("lab");
+pub(crate) fn ensure_root(system: System) -> Result<PathBuf> {
+    let folder = cache_dir().join("lab");
     let public_key = private_key_file().with_extension("pub");
-    let (release, packages) = system.release();
+    let (release, packages) = system.release_and_packages();
     let named = || -> Result<PathBuf> {
         let key = fs::read_to_string(&public_key).context("reading the lab's public key")?;
-        let made_of = checksum(&[SCRIPT, &key, PASSWORD, &packages]);
+        let made_of = fnv1a(&[BUILD_ROOT_SCRIPT, &key, PASSWORD, &packages]);
         Ok(folder.join(format!("{release}-{made_of:016x}")))
     };
     // Another run may be making one for another system, which takes minutes.
@@ -94,7 +94,7 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     flock(&lock, FlockOperation::LockExclusive).context("waiting for another run that makes a root")?;
     let key = private_key_file();
     if !key.exists() {
-        must(
+        run_checked(
             Command::new("ssh-keygen")
                 .args(["-q", "-t", "ed25519", "-N", "", "-C", "lab", "-f"])
                 .arg(&key),
@@ -103,14 +103,14 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     }
     let root = named()?;
     if !root.is_dir() {
-        build(&folder, &root, &public_key, (release, &packages))?;
+        build_root_dir(&folder, &root, &public_key, (release, &packages))?;
     }
     Ok(root)
 }
 
 /// The disk that virtual machines begin with: their root as a file system, with the labels for SELinux.
-pub(crate) fn ensure_disk(system: System) -> Result<PathBuf> {
-    let root = ensure(system)?;
+pub(crate) fn ensure_vm_disk(system: System) -> Result<PathBuf> {
+    let root = ensure_root(system)?;
     let (disk, unfinished) = (root.with_extension("img"), root.with_extension("unfinished"));
     let lock = File::create(root.with_extension("lock")).context("making the lock of the disk")?;
     flock(&lock, FlockOperation::LockExclusive).context("waiting for another run that makes the disk")?;
@@ -120,22 +120,22 @@ pub(crate) fn ensure_disk(system: System) -> Result<PathBuf> {
     let inside = |words: &str| {
         let mut command = Command::new("unshare");
         command.arg(format!("--mount-proc={}/proc", root.display()));
-        must(command.arg("chroot").arg(&root).args(words.split(' ')), "")
+        run_checked(command.arg("chroot").arg(&root).args(words.split(' ')), "")
     };
     inside("systemctl enable systemd-networkd")?;
     // Without these, the first boot builds caches that the root has already.
     inside("touch /etc/.updated /var/.updated")?;
     inside("setfiles -F -e /proc /etc/selinux/default/contexts/files/file_contexts /")?;
     let mut format = Command::new("mkfs.ext4");
-    must(format.args(["-q", "-F", "-d"]).args([&root, &unfinished]).arg("4G"), "")?;
+    run_checked(format.args(["-q", "-F", "-d"]).args([&root, &unfinished]).arg("4G"), "")?;
     fs::rename(&unfinished, &disk).context("giving the disk its name")?;
     Ok(disk)
 }
 
 /// Builds beside the final name and renames, so that what has that name is whole.
-fn build(folder: &Path, root: &Path, public_key: &Path, (release, packages): (&str, &str)) -> Result<()> {
+fn build_root_dir(folder: &Path, root: &Path, public_key: &Path, (release, packages): (&str, &str)) -> Result<()> {
     let unfinished = folder.join("unfinished");
-    must(
+    run_checked(
         Command::new("rm").args(["-rf", "--one-file-system"]).arg(&unfinished),
         "",
     )?;
@@ -146,12 +146,13 @@ fn build(folder: &Path, root: &Path, public_key: &Path, (release, packages): (&s
         .arg(public_key)
         .arg(PASSWORD)
         .args([release, packages]);
-    must(&mut command, SCRIPT).context("making the hosts' Debian root (is everything of tests/setup there?)")?;
+    run_checked(&mut command, BUILD_ROOT_SCRIPT)
+        .context("making the hosts' Debian root (is everything of tests/setup there?)")?;
     fs::rename(&unfinished, root).context("giving the root its name")
 }
 
 /// FNV-1a: stable from one Rust to the next, unlike the standard library's hasher.
-fn checksum(texts: &[&str]) -> u64 {
+fn fnv1a(texts: &[&str]) -> u64 {
     texts
         .iter()
         .flat_map(|text| text.bytes().chain([0]))

@@ -10,41 +10,41 @@ use std::thread::JoinHandle;
 use anyhow::{Context, Result, bail};
 
 use crate::cgroup::Cgroup;
-use crate::command::{must, namespace_path};
-use crate::disk::forget_limits;
+use crate::command::{namespace_path, run_checked};
+use crate::disk::remove_write_limits;
 use crate::machine::Machine;
-use crate::network::{internet, remove_network};
-use crate::spec::Builder;
+use crate::network::{internet_namespace, remove_network};
+use crate::spec::LabSpec;
 use crate::wan::LinkStates;
 
 /// Where labs keep what they need while they are up, one folder a prefix.
-const RUN: &str = "/run/etcd-lab";
+const RUN_DIR: &str = "/run/etcd-lab";
 /// In the file `owner`: the lab outlives the process that made it.
-const KEPT: &str = "kept";
+const KEPT_MARKER: &str = "kept";
 
 /// A lab that is up. It is taken down when this is dropped, unless [`Lab::keep`] was called or it was only attached to.
 pub struct Lab {
-    pub(crate) spec: Builder,
-    pub(crate) folder: PathBuf,
-    holder: Option<Holder>,
-    owned: bool,
+    pub(crate) spec: LabSpec,
+    pub(crate) dir: PathBuf,
+    delay_thread: Option<DelayThread>,
+    take_down_on_drop: bool,
 }
 
 /// The thread that holds the packets, where this process does it itself.
-struct Holder {
+struct DelayThread {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl Lab {
-    pub(crate) fn start(spec: Builder) -> Result<Self> {
+    pub(crate) fn start(spec: LabSpec) -> Result<Self> {
         if !rustix::process::geteuid().is_root() {
             bail!("a lab needs root");
         }
-        allow_many_systemds()?;
-        let folder = Path::new(RUN).join(&spec.prefix);
-        if folder.exists() {
-            if let Some(owner) = owner_alive(&folder) {
+        raise_inotify_limit()?;
+        let dir = Path::new(RUN_DIR).join(&spec.prefix);
+        if dir.exists() {
+            if let Some(owner) = living_owner(&dir) {
                 bail!(
                     "the lab {} is up already ({owner}); take it down first: lab --prefix {0} down",
                     spec.prefix
@@ -52,36 +52,33 @@ impl Lab {
             }
             take_down(&spec.prefix).context("removing what an earlier run left")?;
         }
-        fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
         // Hosts write to memory: quick, and nothing is left behind.
-        must(
+        run_checked(
             Command::new("mount")
                 .args(["-t", "tmpfs", "-o", "mode=755,size=8g", "etcd-lab"])
-                .arg(&folder),
+                .arg(&dir),
             "",
         )?;
-        fs::write(
-            folder.join("owner"),
-            process_stamp(std::process::id()).unwrap_or_default(),
-        )
-        .context("writing the owner")?;
+        fs::write(dir.join("owner"), process_stamp(std::process::id()).unwrap_or_default())
+            .context("writing the owner")?;
         // From here on, whatever fails, dropping this takes down what there is.
         let mut lab = Self {
             spec,
-            folder,
-            holder: None,
-            owned: true,
+            dir,
+            delay_thread: None,
+            take_down_on_drop: true,
         };
         lab.write_spec()?;
         lab.spec.build_network().context("building the networks")?;
         Cgroup::for_lab(&lab.spec.prefix)?.create()?;
         fs::write(
-            lab.folder.join("links.json"),
+            lab.dir.join("links.json"),
             serde_json::to_string(&LinkStates::default())?,
         )
         .context("writing links.json")?;
-        lab.start_holding()?;
-        lab.change_links(|_| ())?;
+        lab.start_packet_delayer()?;
+        lab.update_links(|_| ())?;
         lab.start_hosts()?;
         Ok(lab)
     }
@@ -91,16 +88,16 @@ impl Lab {
     /// # Errors
     /// When no lab with this prefix is up.
     pub fn attach(prefix: &str) -> Result<Self> {
-        let folder = Path::new(RUN).join(prefix);
-        let file = folder.join("lab.json");
+        let dir = Path::new(RUN_DIR).join(prefix);
+        let file = dir.join("lab.json");
         let text = fs::read_to_string(&file)
             .with_context(|| format!("no lab {prefix} is up: there is no {}", file.display()))?;
         let spec = serde_json::from_str(&text).with_context(|| format!("reading {}", file.display()))?;
         Ok(Self {
             spec,
-            folder,
-            holder: None,
-            owned: false,
+            dir,
+            delay_thread: None,
+            take_down_on_drop: false,
         })
     }
 
@@ -110,15 +107,15 @@ impl Lab {
     /// # Errors
     /// When the owner's file can't be written.
     pub fn keep(mut self) -> Result<()> {
-        fs::write(self.folder.join("owner"), KEPT).context("writing the owner")?;
-        if self.holder.is_some() {
+        fs::write(self.dir.join("owner"), KEPT_MARKER).context("writing the owner")?;
+        if self.delay_thread.is_some() {
             let forget = "while ip rule del prio 100 2>/dev/null; do :; done";
-            must(
-                crate::command::in_namespace(&internet(&self.spec.prefix), "sh").args(["-c", forget]),
+            run_checked(
+                crate::command::in_namespace(&internet_namespace(&self.spec.prefix), "sh").args(["-c", forget]),
                 "",
             )?;
         }
-        self.owned = false;
+        self.take_down_on_drop = false;
         Ok(())
     }
 
@@ -131,35 +128,35 @@ impl Lab {
     }
 
     pub(crate) fn write_spec(&self) -> Result<()> {
-        fs::write(self.folder.join("lab.json"), serde_json::to_string_pretty(&self.spec)?).context("writing lab.json")
+        fs::write(self.dir.join("lab.json"), serde_json::to_string_pretty(&self.spec)?).context("writing lab.json")
     }
 
     pub(crate) fn machine(&self, host: &str) -> Result<Machine<'_>> {
         let spec = self.spec.host_named(host)?;
         Ok(Machine {
-            prefix: &self.spec.prefix,
+            lab_prefix: &self.spec.prefix,
             spec,
             site: self.spec.site_named(&spec.site)?,
-            folder: self.folder.join("hosts").join(host),
+            dir: self.dir.join("hosts").join(host),
             cgroup: Cgroup::for_lab(&self.spec.prefix)?.child(host),
         })
     }
 
-    pub(crate) fn change_links(&self, change: impl FnOnce(&mut LinkStates)) -> Result<()> {
-        let mut links = LinkStates::load(&self.folder)?;
+    pub(crate) fn update_links(&self, change: impl FnOnce(&mut LinkStates)) -> Result<()> {
+        let mut links = LinkStates::load(&self.dir)?;
         change(&mut links);
-        links.store(&self.folder, &self.spec)
+        links.store(&self.dir, &self.spec)
     }
 
     /// The `lab` program starts a process that outlives it; any other program (a test) does the work in a thread.
-    fn start_holding(&mut self) -> Result<()> {
-        let namespace = namespace_path(&internet(&self.spec.prefix));
-        let rules = self.folder.join("rules");
+    fn start_packet_delayer(&mut self) -> Result<()> {
+        let namespace = namespace_path(&internet_namespace(&self.spec.prefix));
+        let rules = self.dir.join("rules");
         let program = std::env::current_exe().context("finding this program")?;
         if program.file_name().is_some_and(|name| name == "lab") {
             let group = Cgroup::for_lab(&self.spec.prefix)?.child("wan");
             group.create()?;
-            let log = fs::File::create(self.folder.join("wan.log")).context("making wan.log")?;
+            let log = fs::File::create(self.dir.join("wan.log")).context("making wan.log")?;
             let join = "echo 0 >\"$0\"/cgroup.procs && exec \"$@\"";
             let mut command = Command::new("setsid");
             command
@@ -178,13 +175,13 @@ impl Lab {
             return Ok(());
         }
         let stop = Arc::new(AtomicBool::new(false));
-        let (told, log) = (stop.clone(), self.folder.join("wan.log"));
+        let (told, log) = (stop.clone(), self.dir.join("wan.log"));
         let thread = std::thread::spawn(move || {
-            if let Err(error) = crate::hold_packets(&namespace, &rules, &told) {
+            if let Err(error) = crate::delay_packets(&namespace, &rules, &told) {
                 fs::write(log, format!("{error:#}")).ok();
             }
         });
-        self.holder = Some(Holder { stop, thread });
+        self.delay_thread = Some(DelayThread { stop, thread });
         Ok(())
     }
 
@@ -192,7 +189,7 @@ impl Lab {
         let mut known_hosts = String::new();
         for host in &self.spec.hosts {
             let machine = self.machine(&host.name)?;
-            machine.prepare()?;
+            machine.prepare_disk()?;
             let key = machine.host_key()?;
             // A host that can't be entered from outside is entered over a bastion, by its private address.
             let outside = self.spec.public_address(host).zip(self.ssh_port(&host.name).ok());
@@ -222,24 +219,24 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        let end = |holder: Holder| {
+        let end = |holder: DelayThread| {
             holder.stop.store(true, Ordering::Relaxed);
             holder.thread.join().ok();
         };
-        if self.owned
+        if self.take_down_on_drop
             && let Err(error) = take_down(&self.spec.prefix)
         {
             eprintln!("taking the lab {} down: {error:#}", self.spec.prefix);
         }
-        self.holder.take().into_iter().for_each(end);
+        self.delay_thread.take().into_iter().for_each(end);
     }
 }
 
 fn take_down(prefix: &str) -> Result<()> {
-    Cgroup::for_lab(prefix)?.kill()?;
-    forget_limits(prefix);
+    Cgroup::for_lab(prefix)?.kill_and_remove()?;
+    remove_write_limits(prefix);
     remove_network(prefix)?;
-    let folder = Path::new(RUN).join(prefix);
+    let folder = Path::new(RUN_DIR).join(prefix);
     if folder.exists() {
         // Not mounted, when an earlier run was killed early. Lazily, as the last process may not be quite gone.
         Command::new("umount")
@@ -262,9 +259,9 @@ fn process_stamp(process: u32) -> Option<String> {
 }
 
 /// The owner of the lab in this folder, if the lab is still in use.
-fn owner_alive(folder: &Path) -> Option<String> {
+fn living_owner(folder: &Path) -> Option<String> {
     let owner = fs::read_to_string(folder.join("owner")).ok()?;
-    if owner == KEPT {
+    if owner == KEPT_MARKER {
         return Some("it was kept".into());
     }
     let process = owner.split(' ').next()?.parse().ok()?;
@@ -272,15 +269,15 @@ fn owner_alive(folder: &Path) -> Option<String> {
 }
 
 /// Each host's systemd watches files, and all of them count as root's: the usual limit is enough for about ten hosts.
-fn allow_many_systemds() -> Result<()> {
-    const LIMIT: &str = "/proc/sys/fs/inotify/max_user_instances";
-    const ENOUGH: u32 = 4096;
-    let now: u32 = fs::read_to_string(LIMIT)
+fn raise_inotify_limit() -> Result<()> {
+    const LIMIT_FILE: &str = "/proc/sys/fs/inotify/max_user_instances";
+    const MIN_INSTANCES: u32 = 4096;
+    let now: u32 = fs::read_to_string(LIMIT_FILE)
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    if now < ENOUGH {
-        fs::write(LIMIT, ENOUGH.to_string()).with_context(|| format!("raising {LIMIT}"))?;
+    if now < MIN_INSTANCES {
+        fs::write(LIMIT_FILE, MIN_INSTANCES.to_string()).with_context(|| format!("raising {LIMIT_FILE}"))?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@
 mod cgroup;
 mod command;
 mod disk;
-mod hold;
+mod host_quirks;
 mod image;
 mod lab;
 mod machine;
@@ -25,20 +25,20 @@ pub mod needs;
 mod network;
 pub mod offline;
 mod operate;
+mod packet_delay;
 mod required_roots;
 mod root_disk;
 pub mod spec;
-mod traits;
 mod vm;
 mod wan;
 
 pub use command::Output;
-pub use hold::hold_packets;
-pub use image::{build_root, cache_folder, private_key_file};
+pub use host_quirks::HostQuirk;
+pub use image::{build_root, cache_dir, private_key_file};
 pub use lab::Lab;
+pub use packet_delay::delay_packets;
 pub use required_roots::systems_of_tests;
-pub use spec::{Builder, FileSystem, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
-pub use traits::Trait;
+pub use spec::{FileSystem, Hairpin, HostSpec, Init, Ipv6Addresses, LabSpec, PublicAccess, Site, System};
 pub use wan::{CONTROLLER, Delay};
 
 /// The password of the users `admin`, `ops` and `guest` on every host, for SSH and (for `ops`) for sudo.

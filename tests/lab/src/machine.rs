@@ -8,33 +8,33 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::cgroup::{Cgroup, mount_point};
-use crate::command::{must, run};
-use crate::image::{self, cache_folder};
+use crate::command::{run, run_checked};
+use crate::image::{self, cache_dir};
 use crate::network::namespace;
 use crate::root_disk::RootDisk;
 use crate::spec::{HostSpec, Init, Site};
 use crate::vm::Vm;
 
-const BOOT: &str = include_str!("boot.sh");
+const BOOT_SCRIPT: &str = include_str!("boot.sh");
 /// A host that needs longer than this to boot is broken, on the busiest machine too.
-const BOOT_TIME: Duration = Duration::from_secs(180);
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
+const PATH_ASSIGNMENT: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 pub(crate) struct Machine<'a> {
-    pub(crate) prefix: &'a str,
+    pub(crate) lab_prefix: &'a str,
     pub(crate) spec: &'a HostSpec,
     pub(crate) site: &'a Site,
     /// `upper` (what the host wrote; outlives a power cut), `work` and `root` of the overlay, and `console.log`.
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) cgroup: Cgroup,
 }
 
 impl Machine<'_> {
     /// Lays out the host's disk: name, machine id, host key.
-    pub(crate) fn prepare(&self) -> Result<()> {
+    pub(crate) fn prepare_disk(&self) -> Result<()> {
         let name = &self.spec.name;
-        let etc = self.folder.join("upper/etc");
-        for folder in [&etc.join("ssh"), &self.folder.join("work"), &self.folder.join("root")] {
+        let etc = self.dir.join("upper/etc");
+        for folder in [&etc.join("ssh"), &self.dir.join("work"), &self.dir.join("root")] {
             fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
         }
         let id = fs::read_to_string("/proc/sys/kernel/random/uuid")
@@ -51,13 +51,13 @@ impl Machine<'_> {
             self.root_disk().format(file_system)?;
         }
         let key = etc.join("ssh/ssh_host_ed25519_key");
-        must(
+        run_checked(
             Command::new("ssh-keygen")
                 .args(["-q", "-t", "ed25519", "-N", "", "-C", name, "-f"])
                 .arg(key),
             "",
         )?;
-        self.vm().map_or(Ok(()), |vm| vm.prepare())
+        self.vm().map_or(Ok(()), |vm| vm.prepare_disk())
     }
 
     fn vm(&self) -> Option<Vm<'_>> {
@@ -66,8 +66,8 @@ impl Machine<'_> {
 
     /// The host's public key as it was made, type and base64.
     pub(crate) fn host_key(&self) -> Result<String> {
-        let file = self.folder.join("upper/etc/ssh/ssh_host_ed25519_key.pub");
-        let text = if self.spec.disk.is_some() && self.leader().is_some() {
+        let file = self.dir.join("upper/etc/ssh/ssh_host_ed25519_key.pub");
+        let text = if self.spec.disk.is_some() && self.init_pid().is_some() {
             self.exec("cat /etc/ssh/ssh_host_ed25519_key.pub", b"")?.ok()?
         } else {
             fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?
@@ -76,7 +76,7 @@ impl Machine<'_> {
     }
 
     pub(crate) fn root_disk(&self) -> RootDisk<'_> {
-        RootDisk(&self.folder)
+        RootDisk(&self.dir)
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -85,11 +85,11 @@ impl Machine<'_> {
 
     /// Starts the host; doesn't wait for it.
     pub(crate) fn start(&self) -> Result<()> {
-        let root = image::ensure(self.spec.system)?;
+        let root = image::ensure_root(self.spec.system)?;
         if self.is_on() {
             bail!("{} is on already", self.spec.name);
         }
-        self.cgroup.kill()?;
+        self.cgroup.kill_and_remove()?;
         if self.spec.disk.is_some() {
             self.root_disk().wait_until_released()?;
         }
@@ -97,12 +97,12 @@ impl Machine<'_> {
         if let Some(vm) = self.vm() {
             return vm.start();
         }
-        let script = self.folder.join("boot.sh");
-        fs::write(&script, BOOT).context("writing boot.sh")?;
+        let script = self.dir.join("boot.sh");
+        fs::write(&script, BOOT_SCRIPT).context("writing boot.sh")?;
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.console())
+            .open(self.console_log_path())
             .context("opening the console's log")?;
         let mount = mount_point()?;
         let group = self
@@ -117,15 +117,18 @@ impl Machine<'_> {
         command
             .arg(&mount)
             .arg(group)
-            .arg(&self.folder)
+            .arg(&self.dir)
             .arg(root)
-            .arg(namespace(self.prefix, &self.spec.name));
-        command.args([&self.spec.name, &format!("etcdlab-{}-{}", self.prefix, self.spec.name)]);
+            .arg(namespace(self.lab_prefix, &self.spec.name));
+        command.args([
+            &self.spec.name,
+            &format!("etcdlab-{}-{}", self.lab_prefix, self.spec.name),
+        ]);
         command.arg(match self.spec.init {
             Init::Systemd | Init::OpenRc => "boot",
             Init::SshOnly => "ssh-only",
         });
-        command.arg(cache_folder().join("etcd"));
+        command.arg(cache_dir().join("etcd"));
         let started = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -149,11 +152,11 @@ impl Machine<'_> {
             Init::OpenRc => "ss -Hltn sport = :22 | grep -q . && ! pgrep -x openrc >/dev/null && echo running",
             Init::SshOnly => "ss -Hltn sport = :22 | grep -q . && echo running",
         };
-        let until = Instant::now() + BOOT_TIME;
+        let until = Instant::now() + BOOT_TIMEOUT;
         let mut said = String::new();
         while Instant::now() < until {
-            if let Some(leader) = self.leader().filter(|leader| Some(*leader) != not) {
-                said = run(self.inside(leader).args(["sh", "-c", question]), b"")?.stdout;
+            if let Some(leader) = self.init_pid().filter(|leader| Some(*leader) != not) {
+                said = run(self.nsenter_command(leader).args(["sh", "-c", question]), b"")?.stdout;
                 match said.trim() {
                     "running" => return Ok(()),
                     "degraded" => bail!(
@@ -166,11 +169,11 @@ impl Machine<'_> {
             }
             std::thread::sleep(Duration::from_millis(30));
         }
-        let console = fs::read_to_string(self.console()).unwrap_or_default();
+        let console = fs::read_to_string(self.console_log_path()).unwrap_or_default();
         let tail: Vec<_> = console.lines().rev().take(15).collect();
         let tail: Vec<_> = tail.into_iter().rev().collect();
         bail!(
-            "{} did not come up in {BOOT_TIME:?} (last said: {}); its console:\n{}",
+            "{} did not come up in {BOOT_TIMEOUT:?} (last said: {}); its console:\n{}",
             self.spec.name,
             said.trim(),
             tail.join("\n")
@@ -178,7 +181,7 @@ impl Machine<'_> {
     }
 
     /// The host's process 1, by its number on this machine.
-    pub(crate) fn leader(&self) -> Option<u32> {
+    pub(crate) fn init_pid(&self) -> Option<u32> {
         self.cgroup.processes().into_iter().find(|process| {
             let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
             let numbers: Vec<_> = status
@@ -192,7 +195,7 @@ impl Machine<'_> {
     }
 
     /// A command that runs its further words inside the host, as root, with a clean environment and without sshd.
-    pub(crate) fn inside(&self, leader: u32) -> Command {
+    pub(crate) fn nsenter_command(&self, leader: u32) -> Command {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
@@ -207,13 +210,13 @@ impl Machine<'_> {
             "--wd",
             "--",
         ]);
-        command.args(["env", "-i", PATH, "HOME=/root", "LANG=C.UTF-8"]);
+        command.args(["env", "-i", PATH_ASSIGNMENT, "HOME=/root", "LANG=C.UTF-8"]);
         command
     }
 
     pub(crate) fn command(&self) -> Result<Command> {
-        match self.leader() {
-            Some(leader) => Ok(self.inside(leader)),
+        match self.init_pid() {
+            Some(leader) => Ok(self.nsenter_command(leader)),
             None if self.vm().is_some() => bail!("{} is a virtual machine, which only `exec` enters", self.spec.name),
             None => bail!("{} is off", self.spec.name),
         }
@@ -226,7 +229,7 @@ impl Machine<'_> {
         run(self.command()?.args(["sh", "-c", script]), input).with_context(|| format!("on {}", self.spec.name))
     }
 
-    pub(crate) fn console(&self) -> PathBuf {
-        self.folder.join("console.log")
+    pub(crate) fn console_log_path(&self) -> PathBuf {
+        self.dir.join("console.log")
     }
 }

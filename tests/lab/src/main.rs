@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use etcd_lab::{Builder, Delay, Lab, System, build_root, hold_packets, offline, systems_of_tests};
+use etcd_lab::{Delay, Lab, LabSpec, System, build_root, delay_packets, offline, systems_of_tests};
 
 /// Local virtual machines in separate networks behind NAT. Ends of a link are sites (A, B, C) or ctl, where Terraform runs.
 #[derive(Parser)]
@@ -140,12 +140,14 @@ fn main() -> Result<()> {
             system,
         } => {
             let rented: Vec<&str> = two_interfaces.iter().map(String::as_str).collect();
-            let lab = Builder::standard(&prefix).all_with(system).two_interfaces(&rented);
-            up(lab, &hosts, rtt, dual_stack)
+            let lab = LabSpec::standard(&prefix)
+                .with_system_on_all(system)
+                .with_public_interfaces(&rented);
+            start_and_keep_lab(lab, &hosts, rtt, dual_stack)
         }
         Action::Down => Lab::down(&prefix),
         Action::Status => {
-            print!("{}", attach()?.status()?);
+            print!("{}", attach()?.describe_status()?);
             Ok(())
         }
         Action::Ssh { host, command } => Err(attach()?.ssh_command("root", &host)?.args(command).exec().into()),
@@ -159,9 +161,9 @@ fn main() -> Result<()> {
             let (program, rest) = command
                 .split_first()
                 .map_or(("sh", &[][..]), |(program, rest)| (program.as_str(), rest));
-            Err(attach()?.controller(program).args(rest).exec().into())
+            Err(attach()?.controller_command(program).args(rest).exec().into())
         }
-        Action::Wan { a, b, ms, jitter, loss } => attach()?.wan(
+        Action::Wan { a, b, ms, jitter, loss } => attach()?.set_link_delay(
             &a,
             &b,
             Delay {
@@ -176,7 +178,7 @@ fn main() -> Result<()> {
             ms,
             jitter,
             loss,
-        } => attach()?.wan_one_way(
+        } => attach()?.set_link_delay_one_way(
             &from,
             &to,
             Delay {
@@ -185,18 +187,18 @@ fn main() -> Result<()> {
                 loss_percent: loss,
             },
         ),
-        Action::Cut { a, b } => attach()?.cut(&a, &b),
-        Action::Heal { a, b } => attach()?.heal(&a, &b),
+        Action::Cut { a, b } => attach()?.cut_link(&a, &b),
+        Action::Heal { a, b } => attach()?.heal_link(&a, &b),
         Action::Off { host } => attach()?.power_off(&host),
         Action::On { host } => attach()?.power_on(&host),
-        Action::Reset { host } => attach()?.reset(&host),
+        Action::Reset { host } => attach()?.power_cycle(&host),
         Action::Reboot { host } => attach()?.reboot(&host),
         Action::Freeze { host } => attach()?.freeze(&host),
         Action::Thaw { host } => attach()?.thaw(&host),
-        Action::Plug { host } => attach()?.plug(&host, true),
-        Action::Unplug { host } => attach()?.plug(&host, false),
-        Action::Egress { host, address } => attach()?.egress(&host, Some(address)),
-        Action::SetPublic { host, address } => attach()?.set_public(&host, address),
+        Action::Plug { host } => attach()?.set_plugged(&host, true),
+        Action::Unplug { host } => attach()?.set_plugged(&host, false),
+        Action::Egress { host, address } => attach()?.set_egress_address(&host, Some(address)),
+        Action::SetPublic { host, address } => attach()?.set_public_address(&host, address),
         Action::Offline { command } => offline::confine(|| run_offline(&command)).or_else(|error| {
             // A backtrace would push the addresses off the screen.
             eprintln!("lab offline: {error:#}");
@@ -206,7 +208,7 @@ fn main() -> Result<()> {
         Action::RootsFor { tests, arguments } => systems_of_tests(&tests, &arguments)?
             .into_iter()
             .try_for_each(build_root),
-        Action::HoldPackets { namespace, rules } => hold_packets(&namespace, &rules, &AtomicBool::new(false)),
+        Action::HoldPackets { namespace, rules } => delay_packets(&namespace, &rules, &AtomicBool::new(false)),
     }
 }
 
@@ -221,16 +223,16 @@ fn run_offline(command: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn up(mut lab: Builder, hosts: &[String], rtt: f64, dual_stack: bool) -> Result<()> {
+fn start_and_keep_lab(mut lab: LabSpec, hosts: &[String], rtt: f64, dual_stack: bool) -> Result<()> {
     if dual_stack {
         lab = lab.dual_stack();
     }
     if !hosts.is_empty() {
-        lab = lab.only(&hosts.iter().map(String::as_str).collect::<Vec<_>>());
+        lab = lab.only_hosts(&hosts.iter().map(String::as_str).collect::<Vec<_>>());
     }
-    let lab = lab.up()?;
-    lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
-    print!("{}", lab.status()?);
+    let lab = lab.start()?;
+    lab.set_all_link_delays(Delay::ms(rtt / 2.0))?;
+    print!("{}", lab.describe_status()?);
     println!("known hosts: {}", lab.known_hosts_file().display());
     println!("private key: {}", etcd_lab::private_key_file().display());
     lab.keep()

@@ -7,7 +7,7 @@ use std::process::Command;
 ///
 /// # Panics
 /// If the part is missing and `TESTS_NEED_ALL` is set, as `tests/run` does. Otherwise the skip is printed.
-pub fn has(part: &str, there: bool) -> bool {
+pub fn prerequisite(part: &str, there: bool) -> bool {
     if !there {
         assert!(
             std::env::var_os("TESTS_NEED_ALL").is_none(),
@@ -20,12 +20,12 @@ pub fn has(part: &str, there: bool) -> bool {
     there
 }
 
-/// [`has`] for root's rights.
-pub fn root() -> bool {
-    has("root", rustix::process::geteuid().is_root())
+/// [`prerequisite`] for root's rights.
+pub fn root_privileges() -> bool {
+    prerequisite("root", rustix::process::geteuid().is_root())
 }
 
-/// [`has`] for a program on the PATH.
+/// [`prerequisite`] for a program on the PATH.
 pub fn program(name: &str) -> bool {
-    has(name, Command::new(name).arg("--help").output().is_ok())
+    prerequisite(name, Command::new(name).arg("--help").output().is_ok())
 }

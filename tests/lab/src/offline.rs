@@ -12,10 +12,10 @@ use anyhow::{Context, Result, bail};
 use rustix::thread::UnshareFlags;
 use serde_json::Value;
 
-use crate::command::must;
+use crate::command::run_checked;
 
-const DEVICE: &str = "nowhere";
-const TABLE: &str = "inet offline";
+const TUN_DEVICE: &str = "nowhere";
+const NFT_TABLE: &str = "inet offline";
 
 /// Moves this thread into a new namespace for good, and runs `work` there. The threads and programs that it starts are there too.
 ///
@@ -23,7 +23,7 @@ const TABLE: &str = "inet offline";
 /// When anything tried to leave: the error has the addresses. Also without root, and when `work` fails.
 pub fn confine<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     unshare().context("making a network namespace, which needs root")?;
-    watch(work)
+    run_and_report_escapes(work)
 }
 
 /// [`confine`] for a program that also has to work without root. Then it says that it is not confined.
@@ -32,7 +32,7 @@ pub fn confine<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 /// When anything tried to leave, or `work` fails.
 pub fn confine_if_permitted<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     match unshare() {
-        Ok(()) => watch(work),
+        Ok(()) => run_and_report_escapes(work),
         Err(error) => {
             writeln!(
                 std::io::stderr(),
@@ -48,7 +48,7 @@ pub(crate) fn is_confined() -> bool {
     let devices = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
     devices
         .lines()
-        .any(|line| line.split(':').next().map(str::trim) == Some(DEVICE))
+        .any(|line| line.split(':').next().map(str::trim) == Some(TUN_DEVICE))
 }
 
 fn unshare() -> rustix::io::Result<()> {
@@ -56,10 +56,10 @@ fn unshare() -> rustix::io::Result<()> {
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }
 }
 
-fn watch<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
-    furnish().context("preparing the network namespace (is everything of tests/setup there?)")?;
+fn run_and_report_escapes<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    set_up_namespace().context("preparing the network namespace (is everything of tests/setup there?)")?;
     let done = work();
-    let (packets, addresses) = attempts()?;
+    let (packets, addresses) = escape_attempts()?;
     if packets == 0 {
         return done;
     }
@@ -71,25 +71,25 @@ fn watch<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     )
 }
 
-fn furnish() -> Result<()> {
+fn set_up_namespace() -> Result<()> {
     let resolvers = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    must(Command::new("nft").args(["-f", "-"]), &rules(&resolvers))?;
+    run_checked(Command::new("nft").args(["-f", "-"]), &drop_rules(&resolvers))?;
     let mut lines = format!(
-        "link set lo up\ntuntap add {DEVICE} mode tun\nlink set {DEVICE} multicast off up\n\
-         address add 198.51.100.254/32 dev {DEVICE}\nroute add 0.0.0.0/0 dev {DEVICE}\n"
+        "link set lo up\ntuntap add {TUN_DEVICE} mode tun\nlink set {TUN_DEVICE} multicast off up\n\
+         address add 198.51.100.254/32 dev {TUN_DEVICE}\nroute add 0.0.0.0/0 dev {TUN_DEVICE}\n"
     );
     let has_ipv6 = fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6");
     if has_ipv6.is_ok_and(|disabled| disabled.trim() == "0") {
         let _ = write!(
             lines,
-            "address add 2001:db8:ffff::fe/128 dev {DEVICE} nodad\nroute add ::/0 dev {DEVICE}\n"
+            "address add 2001:db8:ffff::fe/128 dev {TUN_DEVICE} nodad\nroute add ::/0 dev {TUN_DEVICE}\n"
         );
     }
-    must(Command::new("ip").args(["-batch", "-"]), &lines).map(drop)
+    run_checked(Command::new("ip").args(["-batch", "-"]), &lines).map(drop)
 }
 
 /// Tests look up names that don't exist. So queries to the name servers of this `resolv.conf` fail without a record. All else is recorded.
-fn rules(resolv_conf: &str) -> String {
+fn drop_rules(resolv_conf: &str) -> String {
     let mut queries = String::new();
     for line in resolv_conf.lines() {
         let address = line.strip_prefix("nameserver").and_then(|rest| {
@@ -105,13 +105,13 @@ fn rules(resolv_conf: &str) -> String {
         }
     }
     format!(
-        "table {TABLE} {{
+        "table {NFT_TABLE} {{
             counter attempts {{ }}
             set ipv4 {{ type ipv4_addr . inet_proto . inet_service; flags dynamic; size 1000; }}
             set ipv6 {{ type ipv6_addr . inet_proto . inet_service; flags dynamic; size 1000; }}
             chain out {{
                 type filter hook postrouting priority 0;
-                oifname != {DEVICE:?} accept
+                oifname != {TUN_DEVICE:?} accept
                 {queries}
                 add @ipv4 {{ ip daddr . meta l4proto . th dport }}
                 add @ipv6 {{ ip6 daddr . meta l4proto . th dport }}
@@ -122,9 +122,9 @@ fn rules(resolv_conf: &str) -> String {
 }
 
 /// How many packets tried to leave, and a line for each destination.
-fn attempts() -> Result<(u64, Vec<String>)> {
+fn escape_attempts() -> Result<(u64, Vec<String>)> {
     let mut list = Command::new("nft");
-    let listed = must(list.args(["--json", "list", "table"]).args(TABLE.split(' ')), "")?;
+    let listed = run_checked(list.args(["--json", "list", "table"]).args(NFT_TABLE.split(' ')), "")?;
     let listed: Value = serde_json::from_str(&listed).context("reading what nft lists")?;
     let objects = || listed["nftables"].as_array().into_iter().flatten();
     let packets = objects().find_map(|object| object["counter"]["packets"].as_u64());
@@ -150,14 +150,14 @@ mod tests {
     use crate::needs;
 
     /// The thread of a test may be the main one, which must keep its network.
-    fn confined(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+    fn run_confined_in_thread(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
         std::thread::spawn(|| confine(work)).join().unwrap()
     }
 
     #[test]
-    fn loopback_works_and_is_no_attempt() {
-        if needs::root() && needs::program("nft") {
-            confined(|| {
+    fn loopback_works_and_is_not_recorded() {
+        if needs::root_privileges() && needs::program("nft") {
+            run_confined_in_thread(|| {
                 assert!(is_confined());
                 let listener = TcpListener::bind("127.0.0.1:0")?;
                 Ok(TcpStream::connect(listener.local_addr()?).map(drop)?)
@@ -167,9 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_fails_the_run_with_its_address() {
-        if needs::root() && needs::program("nft") {
-            let error = confined(|| {
+    fn an_outgoing_packet_fails_the_run_with_its_address() {
+        if needs::root_privileges() && needs::program("nft") {
+            let error = run_confined_in_thread(|| {
                 assert!(is_confined());
                 assert!(UdpSocket::bind("0.0.0.0:0")?.send_to(b"?", "192.0.2.1:53").is_err());
                 Ok(())
@@ -180,8 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn only_queries_to_the_machines_name_servers_are_excused() {
-        let rules = rules("# nameserver 192.0.2.9\nnameserver 192.0.2.53\nnameserver\tfe80::1%eth0\nsearch example\n");
+    fn only_queries_to_the_machines_name_servers_are_not_recorded() {
+        let rules =
+            drop_rules("# nameserver 192.0.2.9\nnameserver 192.0.2.53\nnameserver\tfe80::1%eth0\nsearch example\n");
         let excused: Vec<&str> = rules.lines().filter(|line| line.contains("dport 53")).collect();
         assert_eq!(excused.len(), 2, "{rules}");
         assert!(excused[0].contains("ip daddr 192.0.2.53 ") && excused[1].contains("ip6 daddr fe80::1 "));

@@ -13,9 +13,9 @@ use crate::cgroup::Cgroup;
 use crate::command::{in_namespace, namespace_path, run};
 use crate::image::private_key_file;
 use crate::network::namespace;
-use crate::spec::{Init, Ipv6, Public};
+use crate::spec::{Init, Ipv6Addresses, PublicAccess};
 use crate::wan::{CONTROLLER, CONTROLLER_ADDRESS, Delay, LinkStates};
-use crate::{Builder, Lab, Output};
+use crate::{Lab, LabSpec, Output};
 
 /// Distance and faults of the network. An end of a link is a site's name or [`CONTROLLER`].
 impl Lab {
@@ -23,20 +23,20 @@ impl Lab {
     ///
     /// # Errors
     /// When there is no such end, or the process that holds the packets is gone. The same for all that follow here.
-    pub fn wan(&self, a: &str, b: &str, delay: Delay) -> Result<()> {
-        self.link(a, b, |links| {
+    pub fn set_link_delay(&self, a: &str, b: &str, delay: Delay) -> Result<()> {
+        self.update_link(a, b, |links| {
             links.set(a, b, delay);
             links.set(b, a, delay);
         })
     }
 
     /// Sets what the link does in one direction.
-    pub fn wan_one_way(&self, from: &str, to: &str, delay: Delay) -> Result<()> {
-        self.link(from, to, |links| links.set(from, to, delay))
+    pub fn set_link_delay_one_way(&self, from: &str, to: &str, delay: Delay) -> Result<()> {
+        self.update_link(from, to, |links| links.set(from, to, delay))
     }
 
     /// Sets the same between all ends.
-    pub fn wan_everywhere(&self, delay: Delay) -> Result<()> {
+    pub fn set_all_link_delays(&self, delay: Delay) -> Result<()> {
         let ends: Vec<&str> = self
             .spec
             .sites
@@ -44,7 +44,7 @@ impl Lab {
             .map(|site| site.name.as_str())
             .chain([CONTROLLER])
             .collect();
-        self.change_links(|links| {
+        self.update_links(|links| {
             for from in &ends {
                 for to in ends.iter().filter(|to| *to != from) {
                     links.set(from, to, delay);
@@ -54,52 +54,52 @@ impl Lab {
     }
 
     /// Lets nothing through any more, in either direction.
-    pub fn cut(&self, a: &str, b: &str) -> Result<()> {
-        self.link(a, b, |links| {
+    pub fn cut_link(&self, a: &str, b: &str) -> Result<()> {
+        self.update_link(a, b, |links| {
             links.cut(a, b);
             links.cut(b, a);
         })
     }
 
     /// Lets nothing through in one direction.
-    pub fn cut_one_way(&self, from: &str, to: &str) -> Result<()> {
-        self.link(from, to, |links| links.cut(from, to))
+    pub fn cut_link_one_way(&self, from: &str, to: &str) -> Result<()> {
+        self.update_link(from, to, |links| links.cut(from, to))
     }
 
     /// Makes the link what it was before the cut.
-    pub fn heal(&self, a: &str, b: &str) -> Result<()> {
-        self.link(a, b, |links| {
+    pub fn heal_link(&self, a: &str, b: &str) -> Result<()> {
+        self.update_link(a, b, |links| {
             links.heal(a, b);
             links.heal(b, a);
         })
     }
 
     /// The links that are not at zero, a line each.
-    pub fn links(&self) -> Result<String> {
-        LinkStates::load(&self.folder).map(|links| links.describe())
+    pub fn describe_links(&self) -> Result<String> {
+        LinkStates::load(&self.dir).map(|links| links.describe())
     }
 
-    fn link(&self, a: &str, b: &str, change: impl FnOnce(&mut LinkStates)) -> Result<()> {
+    fn update_link(&self, a: &str, b: &str, change: impl FnOnce(&mut LinkStates)) -> Result<()> {
         for end in [a, b].into_iter().filter(|end| *end != CONTROLLER) {
             self.spec.site_named(end)?;
         }
-        self.change_links(change)
+        self.update_links(change)
     }
 
     /// Makes the host go out by `address` (of the made-up internet) instead of the one it is reached at; none undoes it.
-    pub fn egress(&mut self, host: &str, address: Option<Ipv4Addr>) -> Result<()> {
+    pub fn set_egress_address(&mut self, host: &str, address: Option<Ipv4Addr>) -> Result<()> {
         self.change_host(host, |spec| spec.egress = address)
     }
 
     /// Gives the host another public address of its own. Connections by the old one fall silent.
-    pub fn set_public(&mut self, host: &str, address: Ipv4Addr) -> Result<()> {
-        self.change_host(host, |spec| spec.public = Public::OneToOne(address))
+    pub fn set_public_address(&mut self, host: &str, address: Ipv4Addr) -> Result<()> {
+        self.change_host(host, |spec| spec.public = PublicAccess::OneToOne(address))
     }
 
     /// Gives the host another address inside its site, in place of the one that it had.
-    pub fn set_private(&mut self, host: &str, address: Ipv4Addr) -> Result<()> {
+    pub fn set_private_address(&mut self, host: &str, address: Ipv4Addr) -> Result<()> {
         let before = self.spec.host_named(host)?.clone();
-        self.spec.set_private(&before, address)?;
+        self.spec.set_private_address(&before, address)?;
         self.change_host(host, |spec| spec.private = address)
     }
 
@@ -110,7 +110,7 @@ impl Lab {
         }
         self.write_spec()?;
         self.spec.apply_addresses(self.spec.site_named(&site)?)?;
-        self.change_links(|_| ())
+        self.update_links(|_| ())
     }
 
     /// Closes a TCP port of `to` for `from`, as a firewall at the site of `to` does: one direction of one pair, of two sites. Existing connections go
@@ -128,9 +128,9 @@ impl Lab {
 
     /// Drops what `from` sends to `to` in packets of more than so many bytes, without a word to the sender: a tunnel on the way with
     /// a smaller MTU, and a firewall that lets no ICMP through.
-    pub fn drop_larger(&self, from: &str, to: &str, bytes: u16) -> Result<()> {
+    pub fn drop_large_packets(&self, from: &str, to: &str, bytes: u16) -> Result<()> {
         let (from, to) = (self.spec.host_named(from)?, self.spec.host_named(to)?);
-        self.spec.drop_larger(from, to, bytes)
+        self.spec.drop_large_packets(from, to, bytes)
     }
 
     /// Opens all ports again that were closed at the site of this host.
@@ -139,7 +139,7 @@ impl Lab {
     }
 
     /// Pulls the host's network cable, or puts it in again.
-    pub fn plug(&self, host: &str, plugged: bool) -> Result<()> {
+    pub fn set_plugged(&self, host: &str, plugged: bool) -> Result<()> {
         self.spec.set_cable(self.spec.host_named(host)?, plugged)
     }
 }
@@ -166,15 +166,15 @@ impl Lab {
             machine.root_disk().lose_power(&machine.cgroup)?;
         }
         for host in hosts {
-            self.plug(host, false)?;
+            self.set_plugged(host, false)?;
         }
-        machines.iter().try_for_each(|machine| machine.cgroup.kill())
+        machines.iter().try_for_each(|machine| machine.cgroup.kill_and_remove())
     }
 
     /// Starts several hosts, and waits until all of them are up.
     pub fn power_on_together(&self, hosts: &[&str]) -> Result<()> {
         for host in hosts {
-            self.plug(host, true)?;
+            self.set_plugged(host, true)?;
             self.machine(host)?.start()?;
         }
         hosts
@@ -188,21 +188,21 @@ impl Lab {
     }
 
     /// Puts another machine in the place of one that is off: an empty disk, and another host key. [`Lab::known_hosts_file`] does not
-    /// have it before [`Lab::trust`].
+    /// have it before [`Lab::trust_host_key`].
     pub fn replace_machine(&self, host: &str) -> Result<()> {
         let machine = self.machine(host)?;
         if machine.is_on() {
             bail!("{host} is on");
         }
         for folder in ["upper", "work", "root"] {
-            let folder = machine.folder.join(folder);
+            let folder = machine.dir.join(folder);
             std::fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display()))?;
         }
-        machine.prepare()
+        machine.prepare_disk()
     }
 
     /// Cuts the power and starts the host again.
-    pub fn reset(&self, host: &str) -> Result<()> {
+    pub fn power_cycle(&self, host: &str) -> Result<()> {
         self.power_off(host)?;
         self.power_on(host)
     }
@@ -213,7 +213,7 @@ impl Lab {
         if machine.spec.init == Init::SshOnly {
             bail!("{host} has no init system that could reboot it");
         }
-        let before = machine.leader();
+        let before = machine.init_pid();
         // System V's script would take the interfaces down, which only the lab sets up.
         machine.exec("sed -i 's/ ${netdown}//' /etc/init.d/reboot; reboot", b"")?;
         machine.wait_until_up(before)
@@ -278,7 +278,7 @@ impl Lab {
     }
 
     /// Ends every open SSH session on the host, and says how many processes that took. sshd itself goes on.
-    pub fn cut_ssh(&self, host: &str) -> Result<usize> {
+    pub fn kill_ssh_sessions(&self, host: &str) -> Result<usize> {
         let script = "for p in $(pgrep -f '^sshd: '); do tr '\\0' ' ' </proc/$p/cmdline | grep -q listener || { kill -KILL $p && echo $p; }; done";
         Ok(self.exec(host, script)?.stdout.lines().count())
     }
@@ -297,7 +297,7 @@ impl Lab {
 
 /// The way in from outside.
 impl Lab {
-    pub fn spec(&self) -> &Builder {
+    pub fn spec(&self) -> &LabSpec {
         &self.spec
     }
 
@@ -322,7 +322,7 @@ impl Lab {
     }
 
     /// A command that runs `program` of this machine in the controller's network.
-    pub fn controller(&self, program: &str) -> Command {
+    pub fn controller_command(&self, program: &str) -> Command {
         in_namespace(&namespace(&self.spec.prefix, CONTROLLER), program)
     }
 
@@ -345,7 +345,7 @@ impl Lab {
     }
 
     /// The host's IPv6 addresses, where the lab has them.
-    pub fn ipv6(&self, host: &str) -> Result<Option<Ipv6>> {
+    pub fn ipv6(&self, host: &str) -> Result<Option<Ipv6Addresses>> {
         Ok(self.spec.ipv6(self.spec.host_named(host)?))
     }
 
@@ -357,21 +357,21 @@ impl Lab {
     /// The port at the host's public address that leads to its `port`.
     pub fn public_port(&self, host: &str, port: u16) -> Result<u16> {
         match &self.spec.host_named(host)?.public {
-            Public::Forwarded(ports) => match ports.iter().find(|(_, private)| *private == port) {
+            PublicAccess::Forwarded(ports) => match ports.iter().find(|(_, private)| *private == port) {
                 Some((public, _)) => Ok(*public),
                 None => bail!("no port of {host}'s router leads to its port {port}"),
             },
-            Public::None | Public::OneToOne(_) | Public::OnInterface(_) => Ok(port),
+            PublicAccess::None | PublicAccess::OneToOne(_) | PublicAccess::OnInterface(_) => Ok(port),
         }
     }
 
     /// A file in OpenSSH's format with every host's key as it was when the lab came up.
     pub fn known_hosts_file(&self) -> PathBuf {
-        self.folder.join("known_hosts")
+        self.dir.join("known_hosts")
     }
 
     /// Adds the host's key as it is now to [`Lab::known_hosts_file`], for the address that it has now.
-    pub fn trust(&self, host: &str) -> Result<()> {
+    pub fn trust_host_key(&self, host: &str) -> Result<()> {
         let path = self.known_hosts_file();
         let address = self
             .public_address(host)?
@@ -396,7 +396,7 @@ impl Lab {
         let Some(address) = self.public_address(host)? else {
             bail!("{host} has no public address")
         };
-        let mut command = self.controller("ssh");
+        let mut command = self.controller_command("ssh");
         command
             .args([
                 "-F",
@@ -423,7 +423,7 @@ impl Lab {
     }
 
     /// A line a host: on or off, and how it is reached.
-    pub fn status(&self) -> Result<String> {
+    pub fn describe_status(&self) -> Result<String> {
         let mut text = String::new();
         for host in &self.spec.hosts {
             let processes = Cgroup::for_lab(&self.spec.prefix)?.child(&host.name).processes().len();
@@ -440,6 +440,6 @@ impl Lab {
                 host.private.to_string()
             );
         }
-        Ok(text + &self.links()?)
+        Ok(text + &self.describe_links()?)
     }
 }

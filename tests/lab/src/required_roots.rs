@@ -37,7 +37,7 @@ impl Item {
 }
 
 /// It relies on rustfmt: an item ends at a line that is not indented.
-fn items(source: &str) -> Vec<Item> {
+fn parse_items(source: &str) -> Vec<Item> {
     let (mut all, mut item) = (Vec::new(), Item::default());
     for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
         item.text += line;
@@ -69,7 +69,7 @@ fn systems_of(test: &Item, all: &[Item]) -> Vec<System> {
 }
 
 /// The items of each file below `folder`, with the beginning of the names of its tests.
-fn modules(folder: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
+fn items_by_module(folder: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let file = entry?.path();
@@ -78,16 +78,16 @@ fn modules(folder: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
             name => format!("{path}{name}::"),
         };
         if file.is_dir() {
-            all.extend(modules(&file, &inner)?);
+            all.extend(items_by_module(&file, &inner)?);
         } else if file.extension().is_some_and(|ending| ending == "rs") {
-            all.push((inner, items(&fs::read_to_string(&file)?)));
+            all.push((inner, parse_items(&fs::read_to_string(&file)?)));
         }
     }
     Ok(all)
 }
 
 /// Whether a test program with these arguments runs that test.
-fn runs(arguments: &[String], name: &str, is_ignored: bool) -> bool {
+fn arguments_select_test(arguments: &[String], name: &str, is_ignored: bool) -> bool {
     let has = |option: &str| arguments.iter().any(|argument| argument == option);
     let (mut filters, mut skipped) = (Vec::new(), Vec::new());
     let mut rest = arguments.iter().map(String::as_str);
@@ -112,9 +112,9 @@ fn runs(arguments: &[String], name: &str, is_ignored: bool) -> bool {
 /// When the sources can't be read.
 pub fn systems_of_tests(folder: &Path, arguments: &[String]) -> Result<Vec<System>> {
     let mut wanted = vec![System::default()];
-    for (path, all) in modules(folder, "")? {
+    for (path, all) in items_by_module(folder, "")? {
         for test in all.iter().filter(|item| item.has_line("#[test]")) {
-            if runs(arguments, &format!("{path}{}", test.name), test.has_line("#[ignore")) {
+            if arguments_select_test(arguments, &format!("{path}{}", test.name), test.has_line("#[ignore")) {
                 wanted.extend(systems_of(test, &all));
             }
         }
@@ -127,11 +127,11 @@ pub fn systems_of_tests(folder: &Path, arguments: &[String]) -> Result<Vec<Syste
 mod tests {
     use super::*;
 
-    const ACCEPTANCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../acceptance");
+    const ACCEPTANCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../acceptance");
 
     fn systems_for_arguments(arguments: &str) -> Vec<System> {
         let arguments: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
-        systems_of_tests(Path::new(ACCEPTANCE), &arguments).unwrap()
+        systems_of_tests(Path::new(ACCEPTANCE_DIR), &arguments).unwrap()
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
     /// Otherwise a test would pass only where an earlier run has left its root.
     #[test]
     fn each_named_system_is_reachable_from_a_test_of_its_file() {
-        for (path, all) in modules(Path::new(ACCEPTANCE), "").unwrap() {
+        for (path, all) in items_by_module(Path::new(ACCEPTANCE_DIR), "").unwrap() {
             let tests = all.iter().filter(|item| item.has_line("#[test]"));
             let found: Vec<System> = tests.flat_map(|test| systems_of(test, &all)).collect();
             for item in &all {

@@ -10,13 +10,13 @@ use anyhow::{Context, Result, ensure};
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 use crate::cgroup::Cgroup;
-use crate::command::must;
+use crate::command::run_checked;
 use crate::spec::FileSystem;
 
 /// The image is sparse.
-const SIZE: u64 = 1 << 32;
+const IMAGE_SIZE: u64 = 1 << 32;
 /// `EXT4_IOC_SHUTDOWN` and `XFS_IOC_GOINGDOWN`: the file system writes nothing any more.
-const SHUT_DOWN: Opcode = opcode::read::<u32>(b'X', 125);
+const SHUTDOWN_IOCTL: Opcode = opcode::read::<u32>(b'X', 125);
 /// Neither data nor the journal is flushed before.
 const NO_LOG_FLUSH: u32 = 2;
 
@@ -24,23 +24,23 @@ const NO_LOG_FLUSH: u32 = 2;
 pub(crate) struct RootDisk<'a>(pub(crate) &'a Path);
 
 impl RootDisk<'_> {
-    fn image(&self) -> PathBuf {
+    fn image_path(&self) -> PathBuf {
         self.0.join("disk.img")
     }
 
     /// Makes an empty disk, in place of the one that the host had.
     pub(crate) fn format(&self, file_system: FileSystem) -> Result<()> {
-        let image = self.image();
+        let image = self.image_path();
         self.wait_until_released()?;
         fs::create_dir_all(self.0.join("disk")).context("making the disk's mount point")?;
         File::create(&image)
-            .and_then(|file| file.set_len(SIZE))
+            .and_then(|file| file.set_len(IMAGE_SIZE))
             .with_context(|| format!("making {}", image.display()))?;
         let (program, options): (_, &[&str]) = match file_system {
             FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-E", "lazy_itable_init=1,lazy_journal_init=1"]),
             FileSystem::Xfs => ("mkfs.xfs", &["-q"]),
         };
-        must(Command::new(program).args(options).arg(image), "").map(drop)
+        run_checked(Command::new(program).args(options).arg(image), "").map(drop)
     }
 
     /// Stops the file system where it is. The host's processes have to be killed next.
@@ -50,28 +50,28 @@ impl RootDisk<'_> {
         let mounted = seen.find_map(|process| {
             let folder = File::open(format!("/proc/{process}/root{}", place.display())).ok()?;
             // On any other file system the call below would take this machine down.
-            self.holds(&folder).then_some(folder)
+            self.contains_dir(&folder).then_some(folder)
         });
         let folder = mounted.with_context(|| format!("no process of the host has {} mounted", place.display()))?;
         // SAFETY: the call reads one `u32` of flags, which is what it is given.
-        unsafe { ioctl(&folder, Setter::<SHUT_DOWN, u32>::new(NO_LOG_FLUSH)) }.context("shutting the disk down")
+        unsafe { ioctl(&folder, Setter::<SHUTDOWN_IOCTL, u32>::new(NO_LOG_FLUSH)) }.context("shutting the disk down")
     }
 
     /// Whether this descriptor is on the loop device of this disk's image.
-    fn holds(&self, folder: &File) -> bool {
+    fn contains_dir(&self, folder: &File) -> bool {
         let backing_file = |device| {
             let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
             fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file")).ok()
         };
         let backing = folder.metadata().ok().and_then(|about| backing_file(about.dev()));
-        backing.is_some_and(|file| Path::new(file.trim_end()) == self.image())
+        backing.is_some_and(|file| Path::new(file.trim_end()) == self.image_path())
     }
 
     /// The kernel unmounts a little after the host's last process has ended. An earlier mount would get the stopped file system again.
     pub(crate) fn wait_until_released(&self) -> Result<()> {
         let until = Instant::now() + Duration::from_secs(60);
         loop {
-            let devices = must(Command::new("losetup").arg("--associated").arg(self.image()), "")?;
+            let devices = run_checked(Command::new("losetup").arg("--associated").arg(self.image_path()), "")?;
             if devices.is_empty() {
                 return Ok(());
             }
@@ -86,10 +86,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_this_machine_is_on_no_hosts_disk() {
+    fn a_directory_of_this_machine_is_on_no_hosts_disk() {
         let disk = RootDisk(Path::new("/run/etcd-lab/none/hosts/a1"));
         for folder in ["/", "/run", "/proc"] {
-            assert!(!disk.holds(&File::open(folder).unwrap()), "{folder}");
+            assert!(!disk.contains_dir(&File::open(folder).unwrap()), "{folder}");
         }
     }
 }

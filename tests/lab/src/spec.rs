@@ -34,7 +34,7 @@ impl Site {
 
 /// How a host is reached from outside its site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Public {
+pub enum PublicAccess {
     None,
     /// By an address of its own that the router translates one to one.
     OneToOne(Ipv4Addr),
@@ -109,7 +109,7 @@ pub struct HostSpec {
     pub site: String,
     pub private: Ipv4Addr,
     /// How it is reached from outside.
-    pub public: Public,
+    pub public: PublicAccess,
     pub init: Init,
     /// The address that it goes out by, where that is not the one it is reached at.
     pub egress: Option<Ipv4Addr>,
@@ -127,7 +127,7 @@ impl HostSpec {
             name: name.into(),
             site: site.into(),
             private: private.into(),
-            public: Public::None,
+            public: PublicAccess::None,
             init: Init::Systemd,
             egress: None,
             system: System::default(),
@@ -137,13 +137,13 @@ impl HostSpec {
 
     /// Gives it a public address of its own.
     pub fn one_to_one(mut self, public: impl Into<Ipv4Addr>) -> Self {
-        self.public = Public::OneToOne(public.into());
+        self.public = PublicAccess::OneToOne(public.into());
         self
     }
 
     /// Forwards `(public, private)` ports of the router's address to it.
     pub fn forwarded(mut self, ports: &[(u16, u16)]) -> Self {
-        self.public = Public::Forwarded(ports.to_vec());
+        self.public = PublicAccess::Forwarded(ports.to_vec());
         self
     }
 
@@ -155,7 +155,7 @@ impl HostSpec {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Builder {
+pub struct LabSpec {
     pub(crate) prefix: String,
     pub(crate) sites: Vec<Site>,
     pub(crate) hosts: Vec<HostSpec>,
@@ -166,14 +166,14 @@ pub struct Builder {
 
 /// The addresses that a host has beside its IPv4 ones. There is no NAT between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ipv6 {
+pub struct Ipv6Addresses {
     /// Unique to its site only: every site uses fd00::/64.
     pub private: Ipv6Addr,
     /// Reached from everywhere.
     pub public: Ipv6Addr,
 }
 
-impl Builder {
+impl LabSpec {
     /// Starts with nothing. `prefix` tells labs apart that are up at the same time: small letters, digits and dashes.
     pub fn new(prefix: &str) -> Self {
         Self {
@@ -189,14 +189,14 @@ impl Builder {
     /// same private address; site C has one public address, of which three ports lead to `c1`.
     pub fn standard(prefix: &str) -> Self {
         Self::new(prefix)
-            .site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
-            .site(Site::new("B", [10, 0, 0, 1], 24, [203, 0, 113, 20]))
-            .site(Site::new("C", [192, 168, 7, 1], 24, [203, 0, 113, 30]))
-            .host(HostSpec::new("a1", "A", [10, 0, 0, 11]).one_to_one([203, 0, 113, 11]))
-            .host(HostSpec::new("a2", "A", [10, 0, 0, 12]).one_to_one([203, 0, 113, 12]))
-            .host(HostSpec::new("b1", "B", [10, 0, 0, 11]).one_to_one([203, 0, 113, 21]))
-            .host(HostSpec::new("b2", "B", [10, 0, 0, 12]).one_to_one([203, 0, 113, 22]))
-            .host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&[
+            .with_site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
+            .with_site(Site::new("B", [10, 0, 0, 1], 24, [203, 0, 113, 20]))
+            .with_site(Site::new("C", [192, 168, 7, 1], 24, [203, 0, 113, 30]))
+            .with_host(HostSpec::new("a1", "A", [10, 0, 0, 11]).one_to_one([203, 0, 113, 11]))
+            .with_host(HostSpec::new("a2", "A", [10, 0, 0, 12]).one_to_one([203, 0, 113, 12]))
+            .with_host(HostSpec::new("b1", "B", [10, 0, 0, 11]).one_to_one([203, 0, 113, 21]))
+            .with_host(HostSpec::new("b2", "B", [10, 0, 0, 12]).one_to_one([203, 0, 113, 22]))
+            .with_host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&[
                 (22, 22),
                 (2379, 2379),
                 (2380, 2380),
@@ -204,23 +204,23 @@ impl Builder {
             ]))
     }
 
-    pub fn site(mut self, site: Site) -> Self {
+    pub fn with_site(mut self, site: Site) -> Self {
         self.sites.push(site);
         self
     }
 
-    pub fn host(mut self, host: HostSpec) -> Self {
+    pub fn with_host(mut self, host: HostSpec) -> Self {
         self.hosts.push(host);
         self
     }
 
     /// Keeps only these hosts (the sites stay): a smaller lab is up sooner.
-    pub fn only(mut self, names: &[&str]) -> Self {
+    pub fn only_hosts(mut self, names: &[&str]) -> Self {
         self.hosts.retain(|host| names.contains(&host.name.as_str()));
         self
     }
 
-    pub fn system(mut self, name: &str, system: System) -> Self {
+    pub fn with_system(mut self, name: &str, system: System) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.name == name) {
             host.system = system;
             if system == System::OpenRc {
@@ -230,23 +230,23 @@ impl Builder {
         self
     }
 
-    pub fn all_with(self, system: System) -> Self {
+    pub fn with_system_on_all(self, system: System) -> Self {
         let hosts = self.hosts.clone();
-        hosts.iter().fold(self, |lab, host| lab.system(&host.name, system))
+        hosts.iter().fold(self, |lab, host| lab.with_system(&host.name, system))
     }
 
     /// Moves the public addresses of these hosts from their routers to an interface `eth1`, as at Hetzner and DigitalOcean.
-    pub fn two_interfaces(mut self, names: &[&str]) -> Self {
+    pub fn with_public_interfaces(mut self, names: &[&str]) -> Self {
         for host in self.hosts.iter_mut().filter(|host| names.contains(&host.name.as_str())) {
-            if let Public::OneToOne(address) = host.public {
-                host.public = Public::OnInterface(address);
+            if let PublicAccess::OneToOne(address) = host.public {
+                host.public = PublicAccess::OnInterface(address);
             }
         }
         self
     }
 
     /// Gives the host a disk of its own. A power cut then loses what was not synced.
-    pub fn disk(mut self, name: &str, file_system: FileSystem) -> Self {
+    pub fn with_disk(mut self, name: &str, file_system: FileSystem) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.name == name) {
             host.disk = Some(file_system);
         }
@@ -254,9 +254,11 @@ impl Builder {
     }
 
     /// Gives every host a disk of its own.
-    pub fn all_on(self, file_system: FileSystem) -> Self {
+    pub fn with_disk_on_all(self, file_system: FileSystem) -> Self {
         let hosts = self.hosts.clone();
-        hosts.iter().fold(self, |lab, host| lab.disk(&host.name, file_system))
+        hosts
+            .iter()
+            .fold(self, |lab, host| lab.with_disk(&host.name, file_system))
     }
 
     /// Gives IPv6 addresses to everything, beside those of IPv4.
@@ -274,11 +276,11 @@ impl Builder {
     }
 
     /// The host's IPv6 addresses. They end as its private IPv4 address does, so hosts of two sites may have the same private one.
-    pub(crate) fn ipv6(&self, host: &HostSpec) -> Option<Ipv6> {
+    pub(crate) fn ipv6(&self, host: &HostSpec) -> Option<Ipv6Addresses> {
         let range = self.ipv6_range(self.site_named(&host.site).ok()?)?;
         let number = u128::from(host.private.octets()[3]);
         let local = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0);
-        Some(Ipv6 {
+        Some(Ipv6Addresses {
             private: Ipv6Addr::from(u128::from(local) | number),
             public: Ipv6Addr::from(u128::from(range) | number),
         })
@@ -294,8 +296,8 @@ impl Builder {
     ///
     /// # Errors
     /// When this process isn't root, a program is missing, the lab is up already, or a host doesn't come up in 30 seconds.
-    pub fn up(self) -> Result<Lab> {
-        self.check()?;
+    pub fn start(self) -> Result<Lab> {
+        self.validate()?;
         Lab::start(self)
     }
 
@@ -324,9 +326,9 @@ impl Builder {
     /// The public address by which `host` is reached, if any.
     pub(crate) fn public_address(&self, host: &HostSpec) -> Option<Ipv4Addr> {
         match host.public {
-            Public::None => None,
-            Public::OneToOne(address) | Public::OnInterface(address) => Some(address),
-            Public::Forwarded(_) => self
+            PublicAccess::None => None,
+            PublicAccess::OneToOne(address) | PublicAccess::OnInterface(address) => Some(address),
+            PublicAccess::Forwarded(_) => self
                 .sites
                 .iter()
                 .find(|site| site.name == host.site)
@@ -338,7 +340,7 @@ impl Builder {
     pub(crate) fn site_ipv4_addresses(&self, site: &Site) -> Vec<Ipv4Addr> {
         let mut all = vec![site.public];
         for host in self.hosts.iter().filter(|host| host.site == site.name) {
-            if let Public::OneToOne(address) | Public::OnInterface(address) = host.public {
+            if let PublicAccess::OneToOne(address) | PublicAccess::OnInterface(address) = host.public {
                 all.push(address);
             }
             all.extend(host.egress);
@@ -359,7 +361,7 @@ impl Builder {
             .collect()
     }
 
-    fn check(&self) -> Result<()> {
+    fn validate(&self) -> Result<()> {
         let plain = |text: &str| {
             !text.is_empty()
                 && text
@@ -401,9 +403,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standard_lab_is_well_formed_and_overlaps() {
-        let lab = Builder::standard("t");
-        lab.check().unwrap();
+    fn the_standard_lab_is_valid_and_has_overlapping_private_ranges() {
+        let lab = LabSpec::standard("t");
+        lab.validate().unwrap();
         assert_eq!(
             lab.host_named("a1").unwrap().private,
             lab.host_named("b1").unwrap().private
@@ -414,9 +416,9 @@ mod tests {
 
     #[test]
     fn a_bad_lab_is_refused_with_a_reason() {
-        let twice = Builder::standard("t").host(HostSpec::new("a1", "A", [10, 0, 0, 13]));
-        assert_eq!(twice.check().unwrap_err().to_string(), "two hosts named a1");
-        let nowhere = Builder::standard("t").host(HostSpec::new("d1", "D", [10, 0, 0, 13]));
-        assert_eq!(nowhere.check().unwrap_err().to_string(), "the lab t has no site D");
+        let twice = LabSpec::standard("t").with_host(HostSpec::new("a1", "A", [10, 0, 0, 13]));
+        assert_eq!(twice.validate().unwrap_err().to_string(), "two hosts named a1");
+        let nowhere = LabSpec::standard("t").with_host(HostSpec::new("d1", "D", [10, 0, 0, 13]));
+        assert_eq!(nowhere.validate().unwrap_err().to_string(), "the lab t has no site D");
     }
 }

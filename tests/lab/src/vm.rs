@@ -8,22 +8,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::command::{Output, in_namespace, must, namespace_path, run};
+use crate::command::{Output, in_namespace, namespace_path, run, run_checked};
 use crate::image::{self, private_key_file};
 use crate::machine::Machine;
-use crate::network::{TAP, namespace, router_name};
+use crate::network::{TAP_DEVICE, namespace, router_name};
 use crate::spec::System;
 
 /// An emulated machine on a busy computer needs minutes.
-const BOOT_TIME: Duration = Duration::from_secs(900);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A slow machine would write its files long before an apply ends, and no power cut would show a missing sync. So its kernel keeps them in
 /// memory for ten minutes.
-const KERNEL: &str = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off cryptomgr.notests \
+const KERNEL_COMMAND_LINE: &str = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off cryptomgr.notests \
     systemd.default_timeout_start_sec=600 sysctl.vm.dirty_expire_centisecs=60000 sysctl.vm.dirty_writeback_centisecs=10000";
 
 /// The files in which one machine differs from the others, with their types for SELinux.
-const OWN_FILES: [(&str, &str, &str); 6] = [
+const PER_HOST_FILES: [(&str, &str, &str); 6] = [
     ("etc", "hostname", "net_conf_t"),
     ("etc", "hosts", "net_conf_t"),
     ("etc", "machine-id", "etc_runtime_t"),
@@ -35,34 +35,40 @@ const OWN_FILES: [(&str, &str, &str); 6] = [
 pub(crate) struct Vm<'a>(pub(crate) &'a Machine<'a>);
 
 impl Vm<'_> {
-    fn disk(&self) -> PathBuf {
-        self.0.folder.join("vm.img")
+    fn disk_image_path(&self) -> PathBuf {
+        self.0.dir.join("vm.img")
     }
 
     /// Copies the shared disk, and puts the files into it that the host has in `upper`.
-    pub(crate) fn prepare(&self) -> Result<()> {
-        let (site, upper) = (self.0.site, self.0.folder.join("upper"));
+    pub(crate) fn prepare_disk(&self) -> Result<()> {
+        let (site, upper) = (self.0.site, self.0.dir.join("upper"));
         let network = format!(
             "[Match]\nName=eth0\n[Network]\nAddress={}/{}\nGateway={}\nLinkLocalAddressing=no\n",
             self.0.spec.private, site.prefix_length, site.gateway
         );
         fs::create_dir_all(upper.join("etc/systemd/network"))?;
         fs::write(upper.join("etc/systemd/network/eth0.network"), network)?;
-        let shared = image::ensure_disk(self.0.spec.system)?;
-        must(
-            Command::new("cp").arg("--sparse=always").arg(shared).arg(self.disk()),
+        let shared = image::ensure_vm_disk(self.0.spec.system)?;
+        run_checked(
+            Command::new("cp")
+                .arg("--sparse=always")
+                .arg(shared)
+                .arg(self.disk_image_path()),
             "",
         )?;
         let mut commands = String::new();
-        for (folder, name, label) in OWN_FILES {
+        for (folder, name, label) in PER_HOST_FILES {
             writeln!(
                 commands,
                 "cd /{folder}\nrm {name}\nwrite {folder}/{name} {name}\nea_set {name} security.selinux system_u:object_r:{label}:s0"
             )?;
         }
         let mut debugfs = Command::new("debugfs");
-        must(
-            debugfs.current_dir(upper).args(["-w", "-f", "-"]).arg(self.disk()),
+        run_checked(
+            debugfs
+                .current_dir(upper)
+                .args(["-w", "-f", "-"])
+                .arg(self.disk_image_path()),
             &commands,
         )
         .map(drop)
@@ -71,43 +77,51 @@ impl Vm<'_> {
     /// Starts qemu in the host's cgroup, so that a power cut finds it.
     pub(crate) fn start(&self) -> Result<()> {
         let (machine, spec) = (self.0, self.0.spec);
-        let root = image::ensure(spec.system)?;
+        let root = image::ensure_root(spec.system)?;
         let security = match spec.system {
             System::VmWithSelinux => "security=selinux enforcing=1",
             _ => "selinux=0",
         };
         let [_, _, third, fourth] = spec.private.octets();
-        let space = namespace_path(&namespace(machine.prefix, &spec.name));
+        let space = namespace_path(&namespace(machine.lab_prefix, &spec.name));
         let mut command = Command::new("sh");
         command
             .args(["-c", "echo 0 >\"$0\"/cgroup.procs && exec \"$@\""])
             .arg(&machine.cgroup.0)
             .args(["nsenter", &format!("--net={}", space.display()), "qemu-system-x86_64"])
-            .args(accelerator())
+            .args(qemu_accelerator_arguments())
             .args(["-m", "1024", "-nodefaults", "-display", "none", "-daemonize"])
-            .args(["-serial", &format!("file:{}", machine.console().display())])
+            .args(["-serial", &format!("file:{}", machine.console_log_path().display())])
             .arg("-kernel")
             .arg(root.join("vmlinuz"))
             .arg("-initrd")
             .arg(root.join("initrd.img"))
-            .args(["-append", &format!("{KERNEL} {security}"), "-device", "virtio-rng-pci"])
+            .args([
+                "-append",
+                &format!("{KERNEL_COMMAND_LINE} {security}"),
+                "-device",
+                "virtio-rng-pci",
+            ])
             .args([
                 "-drive",
-                &format!("file={},if=virtio,format=raw", self.disk().display()),
+                &format!("file={},if=virtio,format=raw", self.disk_image_path().display()),
             ])
-            .args(["-netdev", &format!("tap,id=net,ifname={TAP},script=no,downscript=no")])
+            .args([
+                "-netdev",
+                &format!("tap,id=net,ifname={TAP_DEVICE},script=no,downscript=no"),
+            ])
             .arg("-device")
             .arg(format!(
                 "virtio-net-pci,netdev=net,romfile=,mac=52:54:00:00:{third:02x}:{fourth:02x}"
             ));
-        let started = must(&mut command, "");
+        let started = run_checked(&mut command, "");
         started
             .map(drop)
             .context("starting qemu, which `tests/setup vms` installs")
     }
 
     pub(crate) fn wait_until_up(&self) -> Result<()> {
-        let until = Instant::now() + BOOT_TIME;
+        let until = Instant::now() + BOOT_TIMEOUT;
         loop {
             let asked = self.exec(
                 "systemctl is-system-running --wait || systemctl --failed --no-legend",
@@ -122,14 +136,14 @@ impl Vm<'_> {
                 self.0.spec.name,
                 asked.stdout,
                 asked.stderr,
-                fs::read_to_string(self.0.console()).unwrap_or_default()
+                fs::read_to_string(self.0.console_log_path()).unwrap_or_default()
             );
             std::thread::sleep(Duration::from_secs(2));
         }
     }
 
     pub(crate) fn exec(&self, script: &str, input: &[u8]) -> Result<Output> {
-        let mut ssh = in_namespace(&namespace(self.0.prefix, &router_name(self.0.site)), "ssh");
+        let mut ssh = in_namespace(&namespace(self.0.lab_prefix, &router_name(self.0.site)), "ssh");
         ssh.args(["-F", "none", "-i"]).arg(private_key_file());
         // The default key exchange takes seconds on an emulated processor.
         for option in [
@@ -149,7 +163,7 @@ impl Vm<'_> {
 }
 
 /// `/dev/kvm` alone says little: inside another virtual machine it may exist, and run no guest.
-fn accelerator() -> [&'static str; 4] {
+fn qemu_accelerator_arguments() -> [&'static str; 4] {
     let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let can = processor.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");
     match can && fs::File::open("/dev/kvm").is_ok() {

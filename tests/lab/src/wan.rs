@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::hold::Pair;
-use crate::spec::Builder;
+use crate::packet_delay::AddressPair;
+use crate::spec::LabSpec;
 
 /// The end of a link that is not a site: where Terraform runs.
 pub const CONTROLLER: &str = "ctl";
@@ -58,19 +58,19 @@ impl LinkStates {
     }
 
     pub(crate) fn set(&mut self, from: &str, to: &str, delay: Delay) {
-        self.links.insert(key(from, to), delay);
-        self.before_cut.remove(&key(from, to));
+        self.links.insert(link_key(from, to), delay);
+        self.before_cut.remove(&link_key(from, to));
     }
 
     pub(crate) fn cut(&mut self, from: &str, to: &str) {
-        let before = self.links.insert(key(from, to), Delay::CUT).unwrap_or_default();
+        let before = self.links.insert(link_key(from, to), Delay::CUT).unwrap_or_default();
         // Cut twice, it still heals to what it was before the first time.
-        self.before_cut.entry(key(from, to)).or_insert(before);
+        self.before_cut.entry(link_key(from, to)).or_insert(before);
     }
 
     pub(crate) fn heal(&mut self, from: &str, to: &str) {
-        let before = self.before_cut.remove(&key(from, to)).unwrap_or_default();
-        self.links.insert(key(from, to), before);
+        let before = self.before_cut.remove(&link_key(from, to)).unwrap_or_default();
+        self.links.insert(link_key(from, to), before);
     }
 
     pub(crate) fn describe(&self) -> String {
@@ -86,7 +86,7 @@ impl LinkStates {
     }
 
     /// Writes state and rules, and waits until the packet holder follows them.
-    pub(crate) fn store(&mut self, folder: &Path, spec: &Builder) -> Result<()> {
+    pub(crate) fn store(&mut self, folder: &Path, spec: &LabSpec) -> Result<()> {
         self.generation += 1;
         let write = |name: &str, text: &str| -> Result<()> {
             let new = folder.join(format!("{name}.new"));
@@ -96,7 +96,7 @@ impl LinkStates {
         };
         // The holder costs processor time for each packet, and most labs never delay or cut a link.
         if !self.links.is_empty() {
-            spec.route_through_holder()?;
+            spec.route_through_delayer()?;
         }
         write("links.json", &serde_json::to_string(self)?)?;
         write("rules", &self.rules(spec))?;
@@ -114,7 +114,7 @@ impl LinkStates {
     }
 
     /// One line for every directed pair of addresses: source, destination, ms, jitter, loss.
-    fn rules(&self, spec: &Builder) -> String {
+    fn rules(&self, spec: &LabSpec) -> String {
         let addresses = |end: &str| match spec.sites.iter().find(|site| site.name == end) {
             Some(site) => spec.site_addresses(site),
             None if spec.dual_stack => vec![CONTROLLER_ADDRESS.into(), CONTROLLER_IPV6.into()],
@@ -139,12 +139,12 @@ impl LinkStates {
     }
 }
 
-fn key(from: &str, to: &str) -> String {
+fn link_key(from: &str, to: &str) -> String {
     format!("{from}>{to}")
 }
 
 /// Reads what [`LinkStates::rules`] wrote; none when it isn't that.
-pub(crate) fn parse_rules(text: &str) -> Option<(u64, HashMap<Pair, Delay>)> {
+pub(crate) fn parse_rules(text: &str) -> Option<(u64, HashMap<AddressPair, Delay>)> {
     let mut lines = text.lines();
     let generation = lines.next()?.strip_prefix("generation ")?.parse().ok()?;
     let mut delays = HashMap::new();
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_survive_the_file() {
-        let spec = Builder::standard("t");
+    fn rules_round_trip_through_the_file() {
+        let spec = LabSpec::standard("t");
         let mut links = LinkStates::default();
         links.set(
             "A",

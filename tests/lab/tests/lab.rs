@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, CONTROLLER, Delay, FileSystem, Hairpin, HostSpec, Lab, Site};
+use etcd_lab::{CONTROLLER, Delay, FileSystem, Hairpin, HostSpec, Lab, LabSpec, Site};
 
 /// Sends `word` from one host to a port of an address, and says what the other host, by name, heard and from where.
-fn heard(lab: &Lab, from: &str, address: &str, to: &str, word: &str) -> Result<String> {
+fn send_and_capture(lab: &Lab, from: &str, address: &str, to: &str, word: &str) -> Result<String> {
     let mut listener = lab.command_on(to, "timeout")?;
     let listener = listener.args(["5", "nc", "-n", "-v", "-l", "-p", "2380"]);
     let child = listener
@@ -24,17 +24,19 @@ fn heard(lab: &Lab, from: &str, address: &str, to: &str, word: &str) -> Result<S
 }
 
 #[test]
-fn the_same_private_address_at_two_sites_and_the_public_ones_in_between() -> Result<()> {
-    let mut lab = Builder::standard("t-overlap").only(&["a1", "a2", "b1", "c1"]).up()?;
+fn sites_with_the_same_private_address_connect_by_public_addresses() -> Result<()> {
+    let mut lab = LabSpec::standard("t-overlap")
+        .only_hosts(&["a1", "a2", "b1", "c1"])
+        .start()?;
     assert_eq!(lab.private_address("a1")?, lab.private_address("b1")?);
 
-    let at_b1 = heard(&lab, "a1", "203.0.113.21", "b1", "across")?;
+    let at_b1 = send_and_capture(&lab, "a1", "203.0.113.21", "b1", "across")?;
     assert!(at_b1.contains("across") && at_b1.contains("203.0.113.11"), "{at_b1}");
-    let at_c1 = heard(&lab, "b1", "203.0.113.30", "c1", "forwarded")?;
+    let at_c1 = send_and_capture(&lab, "b1", "203.0.113.30", "c1", "forwarded")?;
     assert!(at_c1.contains("forwarded") && at_c1.contains("203.0.113.21"), "{at_c1}");
-    let at_a2 = heard(&lab, "a1", "10.0.0.12", "a2", "inside")?;
+    let at_a2 = send_and_capture(&lab, "a1", "10.0.0.12", "a2", "inside")?;
     assert!(at_a2.contains("inside") && at_a2.contains("10.0.0.11"), "{at_a2}");
-    let hairpin = heard(&lab, "a1", "203.0.113.12", "a2", "hairpin")?;
+    let hairpin = send_and_capture(&lab, "a1", "203.0.113.12", "a2", "hairpin")?;
     assert!(hairpin.contains("hairpin") && hairpin.contains("10.0.0.1"), "{hairpin}");
 
     // The user reaches the intended host, not the other one with the same private address.
@@ -60,20 +62,20 @@ fn the_same_private_address_at_two_sites_and_the_public_ones_in_between() -> Res
     );
 
     // Going out by another address than coming in, and a new address to come in by.
-    lab.egress("a1", Some([203, 0, 113, 19].into()))?;
-    let other = heard(&lab, "a1", "203.0.113.21", "b1", "egress")?;
+    lab.set_egress_address("a1", Some([203, 0, 113, 19].into()))?;
+    let other = send_and_capture(&lab, "a1", "203.0.113.21", "b1", "egress")?;
     assert!(other.contains("203.0.113.19"), "{other}");
-    lab.set_public("b1", [203, 0, 113, 29].into())?;
-    let moved = heard(&lab, "a2", "203.0.113.29", "b1", "moved")?;
+    lab.set_public_address("b1", [203, 0, 113, 29].into())?;
+    let moved = send_and_capture(&lab, "a2", "203.0.113.29", "b1", "moved")?;
     assert!(moved.contains("moved"), "{moved}");
     assert!(!lab.exec("a2", "nc -n -w 1 -z 203.0.113.21 22")?.success());
     Ok(())
 }
 
 #[test]
-fn distance_cut_and_heal() -> Result<()> {
-    let lab = Builder::standard("t-wan").only(&["a1", "b1"]).up()?;
-    lab.wan("A", "B", Delay::ms(25.0))?;
+fn links_can_be_delayed_cut_and_healed() -> Result<()> {
+    let lab = LabSpec::standard("t-wan").only_hosts(&["a1", "b1"]).start()?;
+    lab.set_link_delay("A", "B", Delay::ms(25.0))?;
     let ping = |from: &str| -> Result<f64> {
         let text = lab.exec(from, "ping -n -q -c 4 -i 0.1 203.0.113.21")?.ok()?;
         // rtt min/avg/max/mdev = 50.6/50.8/51.1/0.2 ms
@@ -87,24 +89,24 @@ fn distance_cut_and_heal() -> Result<()> {
     let rtt = ping("a1")?;
     assert!((50.0..56.0).contains(&rtt), "{rtt} ms");
 
-    lab.cut("A", "B")?;
+    lab.cut_link("A", "B")?;
     assert!(!lab.exec("a1", "ping -n -q -c 1 -W 1 203.0.113.21")?.success());
     assert!(
         lab.ssh("root", "b1", "true")?.success(),
         "the controller's link is another one"
     );
-    lab.heal("A", "B")?;
+    lab.heal_link("A", "B")?;
     let rtt = ping("a1")?;
     assert!((50.0..56.0).contains(&rtt), "{rtt} ms after healing");
 
-    lab.cut_one_way(CONTROLLER, "A")?;
+    lab.cut_link_one_way(CONTROLLER, "A")?;
     assert!(!lab.ssh("root", "a1", "true")?.success());
     Ok(())
 }
 
 #[test]
-fn power_cut_reboot_freeze_and_ssh_sessions() -> Result<()> {
-    let lab = Builder::standard("t-power").only(&["a1", "b1"]).up()?;
+fn hosts_can_lose_power_reboot_freeze_and_lose_ssh_sessions() -> Result<()> {
+    let lab = LabSpec::standard("t-power").only_hosts(&["a1", "b1"]).start()?;
     lab.write_file("a1", "/var/lib/test/kept", b"disk")?;
     let boot = |host: &str| {
         lab.exec(
@@ -141,7 +143,7 @@ fn power_cut_reboot_freeze_and_ssh_sessions() -> Result<()> {
     while !lab.exec("a1", "pgrep -x sleep")?.success() {
         ensure!(Instant::now() < until, "no session on a1");
     }
-    assert!(lab.cut_ssh("a1")? > 0);
+    assert!(lab.kill_ssh_sessions("a1")? > 0);
     assert!(!session.wait()?.success());
     lab.stop_sshd("a1")?;
     assert!(!lab.ssh("root", "a1", "true")?.success());
@@ -157,18 +159,18 @@ fn power_cut_reboot_freeze_and_ssh_sessions() -> Result<()> {
 }
 
 #[test]
-fn a_bastion_a_host_without_systemd_and_no_hairpin() -> Result<()> {
-    let lab = Builder::new("t-bastion")
-        .site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
-        .host(HostSpec::new("door", "A", [10, 0, 0, 2]).one_to_one([203, 0, 113, 11]))
-        .host(HostSpec::new("inner", "A", [10, 0, 0, 3]))
-        .host(
+fn a_lab_supports_a_bastion_a_host_without_systemd_and_no_hairpin() -> Result<()> {
+    let lab = LabSpec::new("t-bastion")
+        .with_site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
+        .with_host(HostSpec::new("door", "A", [10, 0, 0, 2]).one_to_one([203, 0, 113, 11]))
+        .with_host(HostSpec::new("inner", "A", [10, 0, 0, 3]))
+        .with_host(
             HostSpec::new("bare", "A", [10, 0, 0, 4])
                 .one_to_one([203, 0, 113, 12])
                 .ssh_only(),
         )
         .hairpin(Hairpin::Dropped)
-        .up()?;
+        .start()?;
     assert!(lab.ssh("root", "inner", "true").is_err(), "it has no public address");
     assert!(lab.exec("door", "nc -n -z -w 1 10.0.0.3 22")?.success());
     assert_eq!(
@@ -184,17 +186,17 @@ fn a_bastion_a_host_without_systemd_and_no_hairpin() -> Result<()> {
 
 #[test]
 fn a_running_lab_is_not_replaced_and_an_abandoned_one_is() -> Result<()> {
-    let lab = Builder::standard("t-twice").only(&["a1"]).up()?;
-    let again = Builder::standard("t-twice")
-        .only(&["a1"])
-        .up()
+    let lab = LabSpec::standard("t-twice").only_hosts(&["a1"]).start()?;
+    let again = LabSpec::standard("t-twice")
+        .only_hosts(&["a1"])
+        .start()
         .err()
         .map(|error| error.to_string())
         .unwrap_or_default();
     assert!(again.contains("is up already"), "{again}");
     // As if the process that made it had been killed: another one's stamp.
     std::fs::write("/run/etcd-lab/t-twice/owner", "1 1")?;
-    let second = Builder::standard("t-twice").only(&["a1"]).up()?;
+    let second = LabSpec::standard("t-twice").only_hosts(&["a1"]).start()?;
     assert!(second.ssh("root", "a1", "true")?.success());
     drop(second);
     assert!(!std::path::Path::new("/run/etcd-lab/t-twice").exists());
@@ -203,10 +205,13 @@ fn a_running_lab_is_not_replaced_and_an_abandoned_one_is() -> Result<()> {
 }
 
 #[test]
-fn ipv6_has_no_nat_and_the_same_distance() -> Result<()> {
-    let lab = Builder::standard("t-six").only(&["a1", "a2", "b1"]).dual_stack().up()?;
-    lab.wan("A", "B", Delay::ms(30.0))?;
-    let addresses = |host: &str| -> Result<etcd_lab::Ipv6> { lab.ipv6(host)?.context("no IPv6 addresses") };
+fn ipv6_has_no_nat_and_the_same_latency() -> Result<()> {
+    let lab = LabSpec::standard("t-six")
+        .only_hosts(&["a1", "a2", "b1"])
+        .dual_stack()
+        .start()?;
+    lab.set_link_delay("A", "B", Delay::ms(30.0))?;
+    let addresses = |host: &str| -> Result<etcd_lab::Ipv6Addresses> { lab.ipv6(host)?.context("no IPv6 addresses") };
     let (a1, a2, b1) = (addresses("a1")?, addresses("a2")?, addresses("b1")?);
     assert_eq!(a1.private, b1.private);
     let rtt = |from: &str, to: std::net::Ipv6Addr| -> Result<f64> {
@@ -224,8 +229,11 @@ fn ipv6_has_no_nat_and_the_same_distance() -> Result<()> {
 #[test]
 fn a_power_cut_loses_what_a_disk_has_not_synced() -> Result<()> {
     let hosts = ["a1", "b1"];
-    let lab = Builder::standard("t-disks").only(&hosts);
-    let lab = lab.disk("a1", FileSystem::Ext4).disk("b1", FileSystem::Xfs).up()?;
+    let lab = LabSpec::standard("t-disks").only_hosts(&hosts);
+    let lab = lab
+        .with_disk("a1", FileSystem::Ext4)
+        .with_disk("b1", FileSystem::Xfs)
+        .start()?;
     // The second round shows that a disk can be cut again after its recovery.
     for round in ["one", "two"] {
         for host in hosts {

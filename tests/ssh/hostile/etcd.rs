@@ -10,12 +10,14 @@ use flate2::write::GzEncoder;
 use futures::future::join_all;
 use terraform_provider_etcd::etcd::api::{ApiTarget, HttpPageClient, MemberApi};
 
-use super::{Cost, cost_of, cost_of_nine, how_many, memory_now, what};
+use super::{
+    Cost, cost_of_nine_servers, cost_of_one_server, hostile_behavior, hostile_server_count, reset_peak_and_read_memory,
+};
 use crate::connect;
 use crate::sshd::Sshd;
 
 /// How long an answer may take. Too much is told from too long by that on a busy machine too.
-const TIME: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn target(port: u16) -> ApiTarget {
     ApiTarget {
@@ -29,7 +31,7 @@ fn target(port: u16) -> ApiTarget {
 }
 
 /// Serves one page for ever.
-fn pages(what: &str) -> u16 {
+fn start_hostile_http_server(what: &str) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("bound").port();
     let (first, then) = match what {
@@ -81,13 +83,13 @@ fn pages(what: &str) -> u16 {
 async fn a_page() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    let port = pages(&what());
-    let before = memory_now();
+    let port = start_hostile_http_server(&hostile_behavior());
+    let before = reset_peak_and_read_memory();
     let began = Instant::now();
     // All are asked before any answer is dropped.
-    let asked = (0..how_many()).map(async |_| {
+    let asked = (0..hostile_server_count()).map(async |_| {
         let pages = HttpPageClient::new(&host, &target(port)).expect("pages");
-        pages.get("/metrics", TIME).await
+        pages.get("/metrics", RESPONSE_TIMEOUT).await
     });
     let answers = join_all(asked).await;
     let mut said = answers.iter().map(|answer| match answer {
@@ -98,10 +100,14 @@ async fn a_page() {
 }
 
 #[test]
-fn pages_are_bounded_packed_or_not() {
+fn http_responses_are_bounded_compressed_or_not() {
     for kind in ["endless", "bomb", "headers", "refusal"] {
-        let cost = cost_of("hostile::etcd::a_page", kind);
-        assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);
+        let cost = cost_of_one_server("hostile::etcd::a_page", kind);
+        assert!(
+            cost.time_to_error < RESPONSE_TIMEOUT / 2,
+            "{kind}: {:?}",
+            cost.time_to_error
+        );
         assert!(cost.error.contains("a1.main.test"), "{kind}: {}", cost.error);
         let too_much = cost.error.contains("more than 2048 KiB");
         assert_eq!(too_much, kind != "headers", "{kind}: {}", cost.error);
@@ -109,7 +115,7 @@ fn pages_are_bounded_packed_or_not() {
 }
 
 /// Answers every call with a message that begins so and goes on so.
-async fn calls(what: &str) -> u16 {
+async fn start_hostile_grpc_server(what: &str) -> u16 {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .expect("a port");
@@ -128,23 +134,23 @@ async fn calls(what: &str) -> u16 {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let first = Bytes::from(first.clone());
-            tokio::spawn(serve(stream, first, endless));
+            tokio::spawn(serve_grpc_connection(stream, first, endless));
         }
     });
     port
 }
 
-async fn serve(stream: tokio::net::TcpStream, first: Bytes, endless: bool) {
+async fn serve_grpc_connection(stream: tokio::net::TcpStream, first: Bytes, endless: bool) {
     let mut connection = h2::server::handshake(stream).await.expect("HTTP/2");
     while let Some(Ok((_, mut respond))) = connection.accept().await {
         let first = first.clone();
         tokio::spawn(async move {
             let head = http::Response::builder().header("content-type", "application/grpc");
             let mut body = respond.send_response(head.body(()).expect("a head"), false)?;
-            send(&mut body, first.clone()).await?;
+            send_body(&mut body, first.clone()).await?;
             if endless {
                 loop {
-                    send(&mut body, Bytes::from(b"\x12\x00".repeat(8192))).await?;
+                    send_body(&mut body, Bytes::from(b"\x12\x00".repeat(8192))).await?;
                 }
             }
             let mut trailers = http::HeaderMap::new();
@@ -154,7 +160,7 @@ async fn serve(stream: tokio::net::TcpStream, first: Bytes, endless: bool) {
     }
 }
 
-async fn send(body: &mut h2::SendStream<Bytes>, mut bytes: Bytes) -> Result<(), h2::Error> {
+async fn send_body(body: &mut h2::SendStream<Bytes>, mut bytes: Bytes) -> Result<(), h2::Error> {
     while !bytes.is_empty() {
         body.reserve_capacity(bytes.len());
         let Some(room) = std::future::poll_fn(|context| body.poll_capacity(context)).await else {
@@ -171,12 +177,12 @@ async fn send(body: &mut h2::SendStream<Bytes>, mut bytes: Bytes) -> Result<(), 
 async fn a_call() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    let port = calls(&what()).await;
-    let before = memory_now();
+    let port = start_hostile_grpc_server(&hostile_behavior()).await;
+    let before = reset_peak_and_read_memory();
     let began = Instant::now();
-    let asked = (0..how_many()).map(async |_| {
-        let api = MemberApi::connect(&host, &target(port), TIME).await?;
-        api.members(TIME).await
+    let asked = (0..hostile_server_count()).map(async |_| {
+        let api = MemberApi::connect(&host, &target(port), RESPONSE_TIMEOUT).await?;
+        api.members(RESPONSE_TIMEOUT).await
     });
     let answers = join_all(asked).await;
     let mut said = answers.iter().map(|answer| match answer {
@@ -195,15 +201,19 @@ fn nine_hostile_members_stay_within_the_memory_limit() {
         ("a_call", "allowed"),
         ("a_call", "large"),
     ] {
-        cost_of_nine(&format!("hostile::etcd::{test}"), kind);
+        cost_of_nine_servers(&format!("hostile::etcd::{test}"), kind);
     }
 }
 
 #[test]
 fn grpc_responses_are_bounded() {
     for kind in ["large", "allowed", "claims", "endless", "many"] {
-        let cost = cost_of("hostile::etcd::a_call", kind);
-        assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);
+        let cost = cost_of_one_server("hostile::etcd::a_call", kind);
+        assert!(
+            cost.time_to_error < RESPONSE_TIMEOUT / 2,
+            "{kind}: {:?}",
+            cost.time_to_error
+        );
         assert!(cost.error.contains("a1.main.test"), "{kind}: {}", cost.error);
         let too_much = cost.error.contains("longer than any answer that etcd gives");
         assert_eq!(too_much, kind != "allowed", "{kind}: {}", cost.error);

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::host::{ConnectOptions, HostKeyPolicy, Target};
 
-use super::{Cost, cost_of, memory_now, what};
+use super::{Cost, cost_of_one_server, hostile_behavior, reset_peak_and_read_memory};
 use crate::hosts;
 
 /// How long a login may take. Too much is told from too long by that on a busy machine too.
-const TIME: Duration = Duration::from_secs(40);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// The same where the server keeps within all bounds but this one.
-const SHORT: Duration = Duration::from_secs(5);
+const SHORT_LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A packet as SSH has it before keys are exchanged: length, padding, type, and what is in it.
 fn packet(kind: u8, size: usize) -> Vec<u8> {
@@ -27,7 +27,7 @@ fn packet(kind: u8, size: usize) -> Vec<u8> {
     packet
 }
 
-fn listen(what: &str) -> u16 {
+fn start_hostile_ssh_server(what: &str) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("bound").port();
     let (first, then) = match what {
@@ -60,11 +60,15 @@ async fn a_login() {
         pinned: None,
     };
     let mut target = Target::new("127.0.0.1", "root", policy);
-    target.port = listen(&what());
-    let before = memory_now();
+    target.port = start_hostile_ssh_server(&hostile_behavior());
+    let before = reset_peak_and_read_memory();
     let began = Instant::now();
     let options = ConnectOptions {
-        timeout: if what().starts_with("slow") { SHORT } else { TIME },
+        timeout: if hostile_behavior().starts_with("slow") {
+            SHORT_LOGIN_TIMEOUT
+        } else {
+            LOGIN_TIMEOUT
+        },
         retry: false,
     };
     let error = hosts().connect(&target, options).await.expect_err("no SSH");
@@ -74,10 +78,14 @@ async fn a_login() {
 #[test]
 fn data_before_the_login_is_bounded() {
     for kind in ["lines", "line", "packets", "small-packets"] {
-        let cost = cost_of("hostile::handshake::a_login", kind);
-        assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);
+        let cost = cost_of_one_server("hostile::handshake::a_login", kind);
+        assert!(
+            cost.time_to_error < LOGIN_TIMEOUT / 2,
+            "{kind}: {:?}",
+            cost.time_to_error
+        );
         assert!(cost.error.contains("root@127.0.0.1"), "{kind}: {}", cost.error);
     }
-    let cost = cost_of("hostile::handshake::a_login", "slow-lines");
-    assert!(cost.took < SHORT * 2, "{:?}", cost.took);
+    let cost = cost_of_one_server("hostile::handshake::a_login", "slow-lines");
+    assert!(cost.time_to_error < SHORT_LOGIN_TIMEOUT * 2, "{:?}", cost.time_to_error);
 }

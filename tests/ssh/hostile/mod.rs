@@ -10,32 +10,40 @@ use std::time::{Duration, Instant};
 /// The memory and time that one hostile server cost.
 pub(crate) struct Cost {
     /// How much the memory of the process grew at its highest, in MiB.
-    grew: u64,
+    memory_growth_mib: u64,
     /// How long it took until there was an error.
-    took: Duration,
+    time_to_error: Duration,
     /// The error.
     error: String,
 }
 
 /// The most that a hostile server may cost, in MiB. The whole process is to stay below 100, of which it has some 20 by itself.
-const MOST: u64 = 20;
-const MOST_OF_NINE: u64 = 70;
+const MAX_GROWTH_MIB: u64 = 20;
+const MAX_GROWTH_OF_NINE_MIB: u64 = 70;
 
 impl Cost {
     fn measure(began: Instant, before: u64, error: String) -> Self {
-        let grew = memory("VmHWM").saturating_sub(before);
-        let took = began.elapsed();
-        Self { grew, took, error }
+        let memory_growth_mib = process_memory_mib("VmHWM").saturating_sub(before);
+        let time_to_error = began.elapsed();
+        Self {
+            memory_growth_mib,
+            time_to_error,
+            error,
+        }
     }
 
     fn print(&self) {
         let error = self.error.replace('\n', "⏎");
-        eprintln!("cost {} {} {error}", self.grew, self.took.as_millis());
+        eprintln!(
+            "cost {} {} {error}",
+            self.memory_growth_mib,
+            self.time_to_error.as_millis()
+        );
     }
 }
 
 /// One line of `/proc/self/status`, in MiB.
-fn memory(line: &str) -> u64 {
+fn process_memory_mib(line: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let text = status.lines().find_map(|all| all.strip_prefix(line)?.strip_prefix(':'));
     let text = text.expect("a line").trim().trim_end_matches(" kB");
@@ -43,26 +51,34 @@ fn memory(line: &str) -> u64 {
 }
 
 /// The process's current memory. Also resets its peak.
-fn memory_now() -> u64 {
+fn reset_peak_and_read_memory() -> u64 {
     std::fs::write("/proc/self/clear_refs", "5").expect("Linux");
-    memory("VmRSS")
+    process_memory_mib("VmRSS")
 }
 
 /// Runs an ignored test in a process of its own, and returns what it told.
-fn cost_of(test: &str, what: &str) -> Cost {
-    let cost = cost(test, what, 1);
-    assert!(cost.grew < MOST, "{what}: {} MiB", cost.grew);
+fn cost_of_one_server(test: &str, what: &str) -> Cost {
+    let cost = run_in_subprocess(test, what, 1);
+    assert!(
+        cost.memory_growth_mib < MAX_GROWTH_MIB,
+        "{what}: {} MiB",
+        cost.memory_growth_mib
+    );
     cost
 }
 
 /// The same of nine hostile servers at once: a cluster has no more.
-fn cost_of_nine(test: &str, what: &str) -> Cost {
-    let cost = cost(test, what, 9);
-    assert!(cost.grew < MOST_OF_NINE, "nine of {what}: {} MiB", cost.grew);
+fn cost_of_nine_servers(test: &str, what: &str) -> Cost {
+    let cost = run_in_subprocess(test, what, 9);
+    assert!(
+        cost.memory_growth_mib < MAX_GROWTH_OF_NINE_MIB,
+        "nine of {what}: {} MiB",
+        cost.memory_growth_mib
+    );
     cost
 }
 
-fn cost(test: &str, what: &str, count: usize) -> Cost {
+fn run_in_subprocess(test: &str, what: &str, count: usize) -> Cost {
     let this = std::env::current_exe().expect("this test");
     let ran = Command::new(this)
         .args(["--ignored", "--exact", "--nocapture", test])
@@ -80,20 +96,23 @@ fn cost(test: &str, what: &str, count: usize) -> Cost {
     let mut words = told.splitn(3, ' ');
     let mut word = || words.next().expect("a word");
     let cost = Cost {
-        grew: word().parse().expect("MiB"),
-        took: Duration::from_millis(word().parse().expect("ms")),
+        memory_growth_mib: word().parse().expect("MiB"),
+        time_to_error: Duration::from_millis(word().parse().expect("ms")),
         error: word().to_owned(),
     };
-    eprintln!("{count} of {what}: {} MiB, {:?}: {}", cost.grew, cost.took, cost.error);
+    eprintln!(
+        "{count} of {what}: {} MiB, {:?}: {}",
+        cost.memory_growth_mib, cost.time_to_error, cost.error
+    );
     assert!(ran.status.success(), "{what}: {said}{errors}");
     cost
 }
 
 /// How many hostile servers there are at once.
-fn how_many() -> usize {
+fn hostile_server_count() -> usize {
     std::env::var("HOSTILE_COUNT").map_or(1, |count| count.parse().expect("a number"))
 }
 
-fn what() -> String {
+fn hostile_behavior() -> String {
     std::env::var("HOSTILE").expect("cost_of sets it")
 }

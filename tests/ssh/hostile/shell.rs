@@ -6,17 +6,19 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use terraform_provider_etcd::host::{RunError, Script, Upload};
 
-use super::{Cost, cost_of, cost_of_nine, how_many, memory_now, what};
+use super::{
+    Cost, cost_of_nine_servers, cost_of_one_server, hostile_behavior, hostile_server_count, reset_peak_and_read_memory,
+};
 use crate::connect;
 use crate::sshd::Sshd;
 
 /// How long a script may take whose server floods. Too much is told from too long by that on a busy machine too.
-const TIME: Duration = Duration::from_secs(40);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The same where the server keeps within all bounds but this one.
-const SHORT: Duration = Duration::from_secs(4);
+const SHORT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reads the password's line and the frame's header as a shell of ours does, then misbehaves.
-const HOSTILE: &str = r#"#!/bin/bash
+const HOSTILE_SHELL_SCRIPT: &str = r#"#!/bin/bash
 read -r password
 read -r magic length nonce mode
 begin() { printf '%s<\n' "$nonce"; printf '%s<\n' "$nonce" >&2; }
@@ -41,10 +43,10 @@ ${nonce:0:31}";;
 esac
 "#;
 
-fn server(kind: &str) -> Sshd {
+fn start_hostile_sshd(kind: &str) -> Sshd {
     let folder = tempfile::tempdir().expect("a folder").keep();
     let path = folder.join("hostile");
-    std::fs::write(&path, HOSTILE).expect("written");
+    std::fs::write(&path, HOSTILE_SHELL_SCRIPT).expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("executable");
     Sshd::start(&format!("ForceCommand {} {kind}", path.display()))
 }
@@ -52,11 +54,16 @@ fn server(kind: &str) -> Sshd {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "cost_of runs it"]
 async fn a_script() {
-    let server = server(&what());
-    let hosts = join_all((0..how_many()).map(async |_| connect(&server.target()).await.expect("connected"))).await;
-    let before = memory_now();
+    let server = start_hostile_sshd(&hostile_behavior());
+    let hosts =
+        join_all((0..hostile_server_count()).map(async |_| connect(&server.target()).await.expect("connected"))).await;
+    let before = reset_peak_and_read_memory();
     let began = Instant::now();
-    let time = if what().contains("flood") { TIME } else { SHORT };
+    let time = if hostile_behavior().contains("flood") {
+        SCRIPT_TIMEOUT
+    } else {
+        SHORT_SCRIPT_TIMEOUT
+    };
     let script = Script::new("looking around").timeout(time).line("true");
     let errors = join_all(hosts.iter().map(|host| host.run(&script))).await;
     let error = errors
@@ -68,11 +75,11 @@ async fn a_script() {
     // After too much the connection is not kept.
     let closed = matches!(error, RunError::OutputTooLarge { .. });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(server.connections().is_empty(), closed, "{error}");
+    assert_eq!(server.connection_pids().is_empty(), closed, "{error}");
 }
 
-fn script(kind: &str) -> Cost {
-    cost_of("hostile::shell::a_script", kind)
+fn cost_of_script(kind: &str) -> Cost {
+    cost_of_one_server("hostile::shell::a_script", kind)
 }
 
 #[test]
@@ -88,8 +95,12 @@ fn a_flood_is_cut_off_at_once() {
         "flood-of-errors-without-marks",
         "flood-after-the-end",
     ] {
-        let cost = script(kind);
-        assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);
+        let cost = cost_of_script(kind);
+        assert!(
+            cost.time_to_error < SCRIPT_TIMEOUT / 2,
+            "{kind}: {:?}",
+            cost.time_to_error
+        );
         let names = ["root@127.0.0.1", "looking around", "connection was closed"];
         assert!(
             names.iter().all(|name| cost.error.contains(name)),
@@ -102,18 +113,19 @@ fn a_flood_is_cut_off_at_once() {
 #[test]
 fn nine_floods_stay_within_the_memory_limit() {
     for kind in ["flood", "flood-on-both", "flood-without-marks"] {
-        cost_of_nine("hostile::shell::a_script", kind);
+        cost_of_nine_servers("hostile::shell::a_script", kind);
     }
 }
 
 #[test]
-fn time_outs_hold() {
+fn slow_output_does_not_outlast_the_timeout() {
     for kind in ["silent", "drip", "drip-without-marks", "banner", "deaf"] {
-        let cost = script(kind);
+        let cost = cost_of_script(kind);
         assert!(
-            cost.took >= SHORT && cost.took < SHORT + Duration::from_secs(3),
+            cost.time_to_error >= SHORT_SCRIPT_TIMEOUT
+                && cost.time_to_error < SHORT_SCRIPT_TIMEOUT + Duration::from_secs(3),
             "{kind}: {:?}",
-            cost.took
+            cost.time_to_error
         );
         assert!(
             cost.error.contains("did not finish within 4s"),
@@ -126,9 +138,9 @@ fn time_outs_hold() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "cost_of runs it"]
 async fn an_upload() {
-    let server = server(&what());
+    let server = start_hostile_sshd(&hostile_behavior());
     let host = connect(&server.target()).await.expect("connected");
-    let before = memory_now();
+    let before = reset_peak_and_read_memory();
     let began = Instant::now();
     let zeros = tempfile::NamedTempFile::new().expect("a file");
     zeros.as_file().set_len(64 << 20).expect("it grows");
@@ -150,10 +162,14 @@ async fn an_upload() {
 #[test]
 fn an_upload_is_not_held_up_for_ever() {
     let kinds = ["deaf", "flood", "flood-without-marks"];
-    let waited = kinds.map(|kind| std::thread::spawn(move || cost_of("hostile::shell::an_upload", kind)));
+    let waited = kinds.map(|kind| std::thread::spawn(move || cost_of_one_server("hostile::shell::an_upload", kind)));
     for (kind, cost) in kinds.into_iter().zip(waited) {
         let cost = cost.join().expect("a cost");
-        assert!(cost.took < Duration::from_secs(90), "{kind}: {:?}", cost.took);
+        assert!(
+            cost.time_to_error < Duration::from_secs(90),
+            "{kind}: {:?}",
+            cost.time_to_error
+        );
         let names = ["root@127.0.0.1", "/nowhere/at/all", "accepted no data for 60 s"];
         assert!(
             names.iter().all(|name| cost.error.contains(name)),

@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn the_old_etcd_user_can_not_swap_in_a_symlink_during_the_chown() {
-        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
+        if !etcd_lab::needs::root_privileges() || !etcd_lab::needs::program("busybox") {
             return;
         }
         let (adopt, not_adopted) = (

@@ -11,12 +11,14 @@ use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::{SERVERS, block, cluster, decoded, key, lab, records, stored};
-use crate::harness::outside::{ctl, on};
+use super::{
+    SERVERS_JSON, block_hcl, decode_base64, key_hcl, key_records, single_host_lab, single_member_config, stored_value,
+};
+use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 
 /// These have to come back as text.
-const HARMLESS: [&str; 7] = [
+const TEXT_VALUES: [&str; 7] = [
     r#"{"ca":"l1\nl2"}"#,
     "a\r\nb\r\n",
     "a\u{a0}b",
@@ -26,20 +28,20 @@ const HARMLESS: [&str; 7] = [
     "",
 ];
 /// These must not.
-const UNFIT: [&[u8]; 5] = [
+const BASE64_ONLY_VALUES: [&[u8]; 5] = [
     b"\xff\xfe",
     b"e\xcc\x81",
     b"x\n\x1b[2KNo changes.",
     br#"["x\n\u001b[2K"]"#,
     b"x\n\rNo changes.",
 ];
-const CASES: usize = 24;
+const RANDOM_CASES: usize = 24;
 
 fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
-    let known: Vec<Vec<u8>> = HARMLESS
+    let known: Vec<Vec<u8>> = TEXT_VALUES
         .map(str::as_bytes)
         .iter()
-        .chain(&UNFIT)
+        .chain(&BASE64_ONLY_VALUES)
         .map(|piece| piece.to_vec())
         .collect();
     let piece = prop_oneof![
@@ -51,7 +53,7 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(piece, 0..3).prop_map(|pieces| pieces.concat())
 }
 
-fn draw(runner: &mut TestRunner) -> Vec<u8> {
+fn random_bytes(runner: &mut TestRunner) -> Vec<u8> {
     any_bytes()
         .new_tree(runner)
         .map(|tree| tree.current())
@@ -59,7 +61,7 @@ fn draw(runner: &mut TestRunner) -> Vec<u8> {
 }
 
 /// The text that a configuration has for these bytes, if it can have one.
-fn as_string(bytes: &[u8]) -> Option<&str> {
+fn as_hcl_string(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes)
         .ok()
         .filter(|text| unicode_normalization::is_nfc(text))
@@ -80,33 +82,38 @@ fn put_all(lab: &etcd_lab::Lab, keys: impl IntoIterator<Item = (Vec<u8>, Vec<u8>
         "/root/txn",
         format!("\n{}\n\n", puts.collect::<String>()).as_bytes(),
     )?;
-    on(lab, "a1", "etcdctl-main txn </root/txn").map(drop)
+    run_on(lab, "a1", "etcdctl-main txn </root/txn").map(drop)
 }
 
-fn in_etcd(lab: &etcd_lab::Lab) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let records = records(lab, "/any/")?.into_iter();
+fn keys_in_etcd(lab: &etcd_lab::Lab) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let records = key_records(lab, "/any/")?.into_iter();
     records
-        .map(|(key, record)| Ok((key, decoded(&record["value"])?)))
+        .map(|(key, record)| Ok((key, decode_base64(&record["value"])?)))
         .collect()
 }
 
 /// Checks one value that was read, of which the configuration knew nothing.
-fn is_exact(text: &Value, base64: &Value, bytes: &[u8]) -> Result<()> {
-    let read = text.as_str().map_or_else(|| decoded(base64), |text| Ok(text.into()))?;
+fn assert_value_is_exact(text: &Value, base64: &Value, bytes: &[u8]) -> Result<()> {
+    let read = text
+        .as_str()
+        .map_or_else(|| decode_base64(base64), |text| Ok(text.into()))?;
     ensure!(
         read == bytes,
         "{} came back as {text} and {base64}",
         bytes.escape_ascii()
     );
     ensure!(
-        text.is_string() || !HARMLESS.iter().any(|one| one.as_bytes() == bytes),
+        text.is_string() || !TEXT_VALUES.iter().any(|one| one.as_bytes() == bytes),
         "no text: {base64}"
     );
-    ensure!(text.is_null() || !UNFIT.contains(&bytes), "as text: {text}");
+    ensure!(
+        text.is_null() || !BASE64_ONLY_VALUES.contains(&bytes),
+        "as text: {text}"
+    );
     Ok(())
 }
 
-fn state_is(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<()> {
+fn assert_state_has_keys(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<()> {
     let state = terraform.state()?;
     let resources = state["values"]["root_module"]["resources"]
         .as_array()
@@ -122,7 +129,7 @@ fn state_is(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) -> R
         let bytes = wanted
             .get(name.as_bytes())
             .with_context(|| format!("the name {name:?} was altered"))?;
-        is_exact(&key["value"], &key["value_base64"], bytes)?;
+        assert_value_is_exact(&key["value"], &key["value_base64"], bytes)?;
     }
     Ok(())
 }
@@ -131,16 +138,27 @@ fn state_is(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) -> R
 fn any_name_and_value_comes_back_exactly() -> Result<()> {
     // `PROPTEST_RNG_SEED` chooses the cases.
     let mut runner = TestRunner::default();
-    let lab = lab("keys-bytes")?;
+    let lab = single_host_lab("keys-bytes")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let fixed = || HARMLESS.map(str::as_bytes).into_iter().chain(UNFIT).map(<[u8]>::to_vec);
+    let fixed = || {
+        TEXT_VALUES
+            .map(str::as_bytes)
+            .into_iter()
+            .chain(BASE64_ONLY_VALUES)
+            .map(<[u8]>::to_vec)
+    };
     let mut name = |at: usize| match at {
         0 => format!("/any/{}", "long".repeat(300)),
-        _ => format!("/any/{at}/{}", String::from_utf8_lossy(&draw(&mut runner)).nfc()),
+        _ => format!(
+            "/any/{at}/{}",
+            String::from_utf8_lossy(&random_bytes(&mut runner)).nfc()
+        ),
     };
-    let names: Vec<String> = (0..CASES).map(&mut name).collect();
+    let names: Vec<String> = (0..RANDOM_CASES).map(&mut name).collect();
     let mut values = |first: Vec<Vec<u8>>| -> BTreeMap<Vec<u8>, Vec<u8>> {
-        let values = first.into_iter().chain(std::iter::repeat_with(|| draw(&mut runner)));
+        let values = first
+            .into_iter()
+            .chain(std::iter::repeat_with(|| random_bytes(&mut runner)));
         names.iter().map(|name| name.clone().into_bytes()).zip(values).collect()
     };
     let (first, second) = (values(fixed().rev().collect()), values(fixed().collect()));
@@ -148,106 +166,110 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
         .iter()
         .map(|name| {
             let bytes = &first[name.as_bytes()];
-            let base64 = as_string(bytes).is_none().then(|| STANDARD.encode(bytes));
-            json!({ "name": name, "text": as_string(bytes), "base64": base64 })
+            let base64 = as_hcl_string(bytes).is_none().then(|| STANDARD.encode(bytes));
+            json!({ "name": name, "text": as_hcl_string(bytes), "base64": base64 })
         })
         .collect();
-    terraform.write("cases.json", &json!(cases).to_string())?;
-    let base = cluster(&lab)?.render() + "locals { cases = jsondecode(file(\"cases.json\")) }\n";
+    terraform.write_file("cases.json", &json!(cases).to_string())?;
+    let base = single_member_config(&lab)?.render() + "locals { cases = jsondecode(file(\"cases.json\")) }\n";
     let keys = |more: &str| {
         let arguments = "count = length(local.cases)\nkey = local.cases[count.index].name\n\
                          value = local.cases[count.index].text\nvalue_base64 = local.cases[count.index].base64\n";
-        base.clone() + &block("resource \"etcd_key\"", "any", &format!("{arguments}{more}"))
+        base.clone() + &block_hcl("resource \"etcd_key\"", "any", &format!("{arguments}{more}"))
     };
     terraform.converge(&keys(""))?;
-    ensure!(in_etcd(&lab)? == first, "a create altered a name or a value");
+    ensure!(keys_in_etcd(&lab)? == first, "a create altered a name or a value");
 
     put_all(&lab, second.clone())?;
     terraform.apply()?;
-    ensure!(in_etcd(&lab)? == first, "drift was not repaired");
+    ensure!(keys_in_etcd(&lab)? == first, "drift was not repaired");
 
     put_all(&lab, second.clone())?;
     let ignoring = keys("lifecycle { ignore_changes = [value, value_base64] }");
-    terraform.write("main.tf", &ignoring)?;
+    terraform.write_file("main.tf", &ignoring)?;
     terraform.run(&["state", "rm", "etcd_key.any"])?.ok()?;
     let import = format!(
         "import {{\nfor_each = local.cases\nto = etcd_key.any[each.key]\n\
-         id = jsonencode({{ cluster = \"main\", name = each.value.name, servers = {SERVERS} }})\n}}\n"
+         id = jsonencode({{ cluster = \"main\", name = each.value.name, servers = {SERVERS_JSON} }})\n}}\n"
     );
-    terraform.write("import.tf", &import)?;
+    terraform.write_file("import.tf", &import)?;
     terraform.apply()?;
-    state_is(&terraform, &second).context("the import")?;
-    terraform.nothing_to_do()?;
-    ensure!(in_etcd(&lab)? == second, "an import wrote to etcd");
+    assert_state_has_keys(&terraform, &second).context("the import")?;
+    terraform.assert_empty_plan()?;
+    ensure!(keys_in_etcd(&lab)? == second, "an import wrote to etcd");
 
     let third = values(fixed().rev().collect());
     put_all(&lab, third.clone())?;
-    let read = block(
+    let read = block_hcl(
         "data \"etcd_keys\"",
         "any",
         "count = length(local.cases)\nkey = local.cases[count.index].name",
     );
     let output = "output \"read\" { value = [for one in data.etcd_keys.any : [one.values, one.values_base64]] }\n";
-    terraform.write("import.tf", &(read + output))?;
+    terraform.write_file("import.tf", &(read + output))?;
     terraform.apply()?;
-    state_is(&terraform, &third).context("the refresh")?;
-    terraform.nothing_to_do()?;
-    let read = terraform.output("read")?;
+    assert_state_has_keys(&terraform, &third).context("the refresh")?;
+    terraform.assert_empty_plan()?;
+    let read = terraform.output_value("read")?;
     for (at, name) in names.iter().enumerate() {
         let (text, base64) = (read[at][0].get(name).context("a name was altered")?, &read[at][1][name]);
-        is_exact(text, base64, &third[name.as_bytes()]).context("the data source")?;
-        ensure!(decoded(base64)? == third[name.as_bytes()]);
+        assert_value_is_exact(text, base64, &third[name.as_bytes()]).context("the data source")?;
+        ensure!(decode_base64(base64)? == third[name.as_bytes()]);
     }
-    ensure!(in_etcd(&lab)? == third, "an update wrote to etcd");
+    ensure!(keys_in_etcd(&lab)? == third, "an update wrote to etcd");
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_name_or_a_size_that_does_not_fit_is_refused_with_its_cause() -> Result<()> {
-    let lab = lab("keys-unfit")?;
+    let lab = single_host_lab("keys-unfit")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let base = cluster(&lab)?.render();
+    let base = single_member_config(&lab)?.render();
     terraform.converge(&base)?;
-    for (at, (name, cause)) in UNFIT
+    for (at, (name, cause)) in BASE64_ONLY_VALUES
         .into_iter()
         .zip(["UTF-8", "normal form C", "terminal"])
         .enumerate()
     {
         put_all(&lab, [([format!("/{at}/").as_bytes(), name].concat(), b"1".to_vec())])?;
-        let read = block("data \"etcd_keys\"", "odd", &format!("prefix = \"/{at}/\""));
-        terraform.write("main.tf", &(base.clone() + &read))?;
-        terraform.coded("plan", &[])?.refused("access-key-not-text", &[cause])?;
+        let read = block_hcl("data \"etcd_keys\"", "odd", &format!("prefix = \"/{at}/\""));
+        terraform.write_file("main.tf", &(base.clone() + &read))?;
+        terraform
+            .run_with_codes("plan", &[])?
+            .expect_refusal("access-key-not-text", &[cause])?;
     }
-    terraform.write("main.tf", &(base.clone() + &key("big", "value = file(\"big\")")))?;
-    let id = format!(r#"{{"cluster":"main","name":"/1/e\u0301","servers":{SERVERS}}}"#);
-    terraform.write("big", &"v".repeat(1_600_000))?;
+    terraform.write_file("main.tf", &(base.clone() + &key_hcl("big", "value = file(\"big\")")))?;
+    let id = format!(r#"{{"cluster":"main","name":"/1/e\u0301","servers":{SERVERS_JSON}}}"#);
+    terraform.write_file("big", &"v".repeat(1_600_000))?;
     let import = terraform.run(&["import", "-no-color", "etcd_key.big", &id])?;
     ensure!(!import.success() && import.stderr.contains("normal"), "{import:?}");
     let advice = r#""max-request-bytes" = "2200000""#;
     terraform
-        .coded("apply", &[])?
-        .refused("access-request-too-large", &[advice, "1572864"])?;
-    let raised = cluster(&lab)?.member("config", format!("{{ {advice} }}")).render();
-    terraform.write("big", &"v".repeat(2_097_152 - "/app/big".len()))?;
-    terraform.converge(&(raised + &key("big", "value = file(\"big\")")))?;
-    terraform.write("big", &"v".repeat(2_097_152))?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("access-request-too-large", &[advice, "1572864"])?;
+    let raised = single_member_config(&lab)?
+        .with_member("config", format!("{{ {advice} }}"))
+        .render();
+    terraform.write_file("big", &"v".repeat(2_097_152 - "/app/big".len()))?;
+    terraform.converge(&(raised + &key_hcl("big", "value = file(\"big\")")))?;
+    terraform.write_file("big", &"v".repeat(2_097_152))?;
     terraform
-        .coded("apply", &[])?
-        .refused("access-value-too-large", &["max-request-bytes"])?;
+        .run_with_codes("apply", &[])?
+        .expect_refusal("access-value-too-large", &["max-request-bytes"])?;
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn users_and_roles_keep_their_names() -> Result<()> {
-    let lab = lab("keys-names")?;
+    let lab = single_host_lab("keys-names")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let (name, prefix) = ("a\u{a0}👩\u{200d}💻", r#"{"a":"b\\c"}"#);
     let permissions = format!("name = \"{name}\"\npermissions = [{{ access = \"read\", prefix = {prefix:?} }}]");
-    let text = cluster(&lab)?.render()
-        + &block("resource \"etcd_role\"", "odd", &permissions)
-        + &block(
+    let text = single_member_config(&lab)?.render()
+        + &block_hcl("resource \"etcd_role\"", "odd", &permissions)
+        + &block_hcl(
             "resource \"etcd_user\"",
             "odd",
             &format!("name = \"{name}\"\nroles = [etcd_role.odd.name]"),
@@ -255,43 +277,43 @@ fn users_and_roles_keep_their_names() -> Result<()> {
     terraform.converge(&text)?;
     for address in ["etcd_role.odd", "etcd_user.odd"] {
         terraform.run(&["state", "rm", address])?.ok()?;
-        let id = format!(r#"{{"cluster":"main","name":"{name}","servers":{SERVERS}}}"#);
+        let id = format!(r#"{{"cluster":"main","name":"{name}","servers":{SERVERS_JSON}}}"#);
         terraform.run(&["import", address, &id])?.ok()?;
     }
-    terraform.nothing_to_do()?;
-    let before = ctl(&lab, "a1", &format!("role get '{name}'"))?;
+    terraform.assert_empty_plan()?;
+    let before = run_etcdctl(&lab, "a1", &format!("role get '{name}'"))?;
     let foreign = format!(
         "etcdctl-main role grant-permission '{name}' read \"$(printf '\\377')\"
          role=$(printf 'x\\n\\033[2K'); etcdctl-main role add \"$role\"; etcdctl-main user grant-role '{name}' \"$role\""
     );
-    on(&lab, "a1", &format!("({foreign}) >/dev/null"))?;
+    run_on(&lab, "a1", &format!("({foreign}) >/dev/null"))?;
     let said = terraform
-        .coded("apply", &[])?
-        .warned("text-withheld", &[])?
-        .warned("access-permission-not-text", &[])?;
+        .run_with_codes("apply", &[])?
+        .expect_warning("text-withheld", &[])?
+        .expect_warning("access-permission-not-text", &[])?;
     ensure!(!said.output.stdout.contains('\u{1b}'));
-    terraform.nothing_to_do()?;
-    ensure!(ctl(&lab, "a1", &format!("role get '{name}'"))? == before);
+    terraform.assert_empty_plan()?;
+    ensure!(run_etcdctl(&lab, "a1", &format!("role get '{name}'"))? == before);
     Ok(())
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_altered_value_of_an_earlier_state_is_corrected_and_never_written() -> Result<()> {
-    let lab = lab("keys-altered")?;
+    let lab = single_host_lab("keys-altered")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let first = key("json", "value = \"first\"\nlifecycle { ignore_changes = [value] }");
-    terraform.converge(&(cluster(&lab)?.render() + &first))?;
-    let exact = HARMLESS[0];
+    let first = key_hcl("json", "value = \"first\"\nlifecycle { ignore_changes = [value] }");
+    terraform.converge(&(single_member_config(&lab)?.render() + &first))?;
+    let exact = TEXT_VALUES[0];
     put_all(&lab, [(b"/app/json".to_vec(), exact.into())])?;
     // As the cleaner left it, and with the private state of that release. Another token imitates a restore.
     let alter = |restored: bool| -> Result<()> {
-        let file = terraform.work().join("terraform.tfstate");
+        let file = terraform.work_dir().join("terraform.tfstate");
         let mut state: Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;
         let mut resources = state["resources"].as_array_mut().into_iter().flatten();
         let key = &mut resources.find(|one| one["type"] == "etcd_key").context("no key")?["instances"][0];
         key["attributes"]["value"] = exact.replace('\\', "\u{fffd}").into();
-        let private = String::from_utf8(decoded(&key["private"])?)?;
+        let private = String::from_utf8(decode_base64(&key["private"])?)?;
         let (remembered, own) = private
             .trim_start_matches("remembered=")
             .split_once('\n')
@@ -309,18 +331,20 @@ fn an_altered_value_of_an_earlier_state_is_corrected_and_never_written() -> Resu
         Ok(std::fs::write(file, state.to_string())?)
     };
     alter(false)?;
-    terraform.coded("apply", &["-refresh=false"])?.ok()?;
-    ensure!(stored(&lab, "json")? == exact.as_bytes());
+    terraform
+        .run_with_codes("apply", &["-refresh=false"])?
+        .expect_success()?;
+    ensure!(stored_value(&lab, "json")? == exact.as_bytes());
     terraform.apply()?;
     ensure!(terraform.attributes("etcd_key.json")?["value"] == exact);
 
     alter(true)?;
-    ctl(&lab, "a1", "del /app/json")?;
+    run_etcdctl(&lab, "a1", "del /app/json")?;
     terraform
-        .coded("apply", &["-refresh=false"])?
-        .warned("access-key-not-written", &["terraform apply"])?;
-    ensure!(records(&lab, "/app/")?.is_empty());
+        .run_with_codes("apply", &["-refresh=false"])?
+        .expect_warning("access-key-not-written", &["terraform apply"])?;
+    ensure!(key_records(&lab, "/app/")?.is_empty());
     terraform.apply()?;
-    ensure!(stored(&lab, "json")? == b"first");
+    ensure!(stored_value(&lab, "json")? == b"first");
     Ok(())
 }

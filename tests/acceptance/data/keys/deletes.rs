@@ -3,86 +3,93 @@
 use anyhow::{Result, ensure};
 use etcd_lab::Lab;
 
-use super::{block, cluster, key, lab};
-use crate::bootstrap::rebootstrap::by_another_alias;
-use crate::harness::outside::{ctl, eventually, on};
+use super::{block_hcl, key_hcl, single_host_lab, single_member_config};
+use crate::bootstrap::rebootstrap::move_to_provider_alias;
+use crate::harness::observe::{eventually, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 
-const REMOVE: &str = "sudo etcdctl-main user delete app";
+const ADVISED_USER_DELETE: &str = "sudo etcdctl-main user delete app";
 
 fn key_and_user_hcl() -> String {
-    key("motd", "value = \"hello\"") + &block("resource \"etcd_user\"", "app", "name = \"app\"")
+    key_hcl("motd", "value = \"hello\"") + &block_hcl("resource \"etcd_user\"", "app", "name = \"app\"")
 }
 
-fn aliased(text: &str) -> Result<String> {
-    by_another_alias(text, &["\"etcd_key\" \"motd\" {", "\"etcd_user\" \"app\" {"])
+fn with_key_and_user_aliased(text: &str) -> Result<String> {
+    move_to_provider_alias(text, &["\"etcd_key\" \"motd\" {", "\"etcd_user\" \"app\" {"])
 }
 
 fn bootstrap_and_stop(lab: &Lab, terraform: &Terraform<'_>, text: &str) -> Result<()> {
-    terraform.configure(text)?;
+    terraform.write_config_and_init(text)?;
     terraform.apply()?;
-    on(lab, "a1", "systemctl stop etcd-main").map(drop)
+    run_on(lab, "a1", "systemctl stop etcd-main").map(drop)
 }
 
-fn is_kept(terraform: &Terraform<'_>, command: &str, arguments: &[&str]) -> Result<()> {
+fn assert_user_stays_in_state(terraform: &Terraform<'_>, command: &str, arguments: &[&str]) -> Result<()> {
     terraform
-        .coded(command, arguments)?
-        .refused("access-no-quorum", &["terraform state rm", REMOVE])?;
+        .run_with_codes(command, arguments)?
+        .expect_refusal("access-no-quorum", &["terraform state rm", ADVISED_USER_DELETE])?;
     terraform.attributes("etcd_user.app").map(drop)
 }
 
 #[test]
 fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
-    let lab = lab("keys-alias")?;
+    let lab = single_host_lab("keys-alias")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     bootstrap_and_stop(
         &lab,
         &terraform,
-        &aliased(&(cluster(&lab)?.render() + &key_and_user_hcl()))?,
+        &with_key_and_user_aliased(&(single_member_config(&lab)?.render() + &key_and_user_hcl()))?,
     )?;
     let plan = terraform
-        .coded("plan", &[])?
-        .warned("access-not-refreshed", &[])?
-        .text();
+        .run_with_codes("plan", &[])?
+        .expect_warning("access-not-refreshed", &[])?
+        .flat_text();
     ensure!(plan.matches("were not refreshed").count() == 1, "{plan}");
     ensure!(
         !plan.contains("depends_on") && !plan.contains("Code: access-not-observed"),
         "{plan}"
     );
-    is_kept(&terraform, "destroy", &["-target=etcd_user.app"])?;
+    assert_user_stays_in_state(&terraform, "destroy", &["-target=etcd_user.app"])?;
     terraform
-        .coded("destroy", &[])?
-        .warned("access-not-deleted", &[])
+        .run_with_codes("destroy", &[])?
+        .expect_warning("access-not-deleted", &[])
         .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn each_destroy_of_the_cluster_passes_without_a_quorum() -> Result<()> {
-    let lab = lab("keys-destroy")?;
+fn each_destroy_of_the_cluster_succeeds_without_a_quorum() -> Result<()> {
+    let lab = single_host_lab("keys-destroy")?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let text = cluster(&lab)?.member("on_destroy", "\"delete_data\"").render() + &key_and_user_hcl();
+    let text = single_member_config(&lab)?
+        .with_member("on_destroy", "\"delete_data\"")
+        .render()
+        + &key_and_user_hcl();
     for option in ["-parallelism=1", "-target=etcd_cluster.main"] {
         bootstrap_and_stop(&lab, &terraform, &text)?;
         terraform
-            .coded("destroy", &[option])?
-            .warned("access-not-deleted", &[])?;
+            .run_with_codes("destroy", &[option])?
+            .expect_warning("access-not-deleted", &[])?;
     }
-    bootstrap_and_stop(&lab, &terraform, &aliased(&text)?)?;
-    terraform.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
+    bootstrap_and_stop(&lab, &terraform, &with_key_and_user_aliased(&text)?)?;
     terraform
-        .coded("apply", &["saved"])?
-        .warned("access-not-deleted", &[])
+        .run_with_codes("plan", &["-destroy", "-out=saved"])?
+        .expect_success()?;
+    terraform
+        .run_with_codes("apply", &["saved"])?
+        .expect_warning("access-not-deleted", &[])
         .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
-    let lab = lab("keys-kept")?;
+fn no_other_failed_delete_is_silently_forgotten() -> Result<()> {
+    let lab = single_host_lab("keys-kept")?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
-    let base = cluster(&lab)?.render();
-    terraform.configure(&(base.clone() + "output \"cluster\" {\nvalue = etcd_cluster.main\nsensitive = true\n}\n"))?;
+    let base = single_member_config(&lab)?.render();
+    terraform.write_config_and_init(
+        &(base.clone() + "output \"cluster\" {\nvalue = etcd_cluster.main\nsensitive = true\n}\n"),
+    )?;
     terraform.apply()?;
     let elsewhere = tempfile::tempdir()?;
     let on_another_machine = |terraform: &mut Terraform<'_>| {
@@ -91,7 +98,7 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
         }
     };
     let mut other = Terraform::new(&lab, "1.15")?;
-    other.write("cluster.json", &terraform.output("cluster")?.to_string())?;
+    other.write_file("cluster.json", &terraform.output_value("cluster")?.to_string())?;
     let provider = &base[..base.find("resource ").unwrap_or_default()];
     let things = key_and_user_hcl().replace("etcd_cluster.main", "jsondecode(file(\"cluster.json\"))");
     bootstrap_and_stop(
@@ -99,37 +106,43 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
         &other,
         &(provider.to_owned() + &things.replace("etcd_member.this", "")),
     )?;
-    is_kept(&other, "apply", &["-replace=etcd_user.app"])?;
-    other.write("main.tf", provider)?;
-    other.coded("plan", &["-out=saved"])?.ok()?;
-    is_kept(&other, "apply", &["saved"])?;
+    assert_user_stays_in_state(&other, "apply", &["-replace=etcd_user.app"])?;
+    other.write_file("main.tf", provider)?;
+    other.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
+    assert_user_stays_in_state(&other, "apply", &["saved"])?;
 
     // A plan that is applied on another machine has no notes of its run.
-    other.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
+    other
+        .run_with_codes("plan", &["-destroy", "-out=saved"])?
+        .expect_success()?;
     on_another_machine(&mut other);
     other
-        .coded("apply", &["saved"])?
-        .refused("access-no-quorum", &["ETCD_ALLOW_UNREACHABLE=true"])?;
-    other.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
+        .run_with_codes("apply", &["saved"])?
+        .expect_refusal("access-no-quorum", &["ETCD_ALLOW_UNREACHABLE=true"])?;
+    other
+        .run_with_codes("plan", &["-destroy", "-out=saved"])?
+        .expect_success()?;
     other.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
-    other.apply_elsewhere("saved")?.warned("access-may-remain", &[REMOVE])?;
-    on(&lab, "a1", "systemctl start etcd-main")?;
+    other
+        .apply_in_other_job("saved")?
+        .expect_warning("access-may-remain", &[ADVISED_USER_DELETE])?;
+    run_on(&lab, "a1", "systemctl start etcd-main")?;
     eventually("the user is still there", || {
-        Ok(ctl(&lab, "a1", "user list")?.contains("app"))
+        Ok(run_etcdctl(&lab, "a1", "user list")?.contains("app"))
     })?;
-    on(&lab, "a1", REMOVE)?;
-    ensure!(!ctl(&lab, "a1", "user list")?.contains("app"));
+    run_on(&lab, "a1", ADVISED_USER_DELETE)?;
+    ensure!(!run_etcdctl(&lab, "a1", "user list")?.contains("app"));
 
     // If the plan has the cluster too, the saved plan itself says that the cluster stays.
     bootstrap_and_stop(
         &lab,
         &terraform,
-        &(base.clone() + &block("resource \"etcd_user\"", "app", "name = \"app\"")),
+        &(base.clone() + &block_hcl("resource \"etcd_user\"", "app", "name = \"app\"")),
     )?;
-    on(&lab, "a1", "systemctl start etcd-main")?;
-    terraform.write("main.tf", &base)?;
-    terraform.coded("plan", &["-out=saved"])?.ok()?;
-    on(&lab, "a1", "systemctl stop etcd-main")?;
+    run_on(&lab, "a1", "systemctl start etcd-main")?;
+    terraform.write_file("main.tf", &base)?;
+    terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
+    run_on(&lab, "a1", "systemctl stop etcd-main")?;
     on_another_machine(&mut terraform);
-    is_kept(&terraform, "apply", &["saved"])
+    assert_user_stays_in_state(&terraform, "apply", &["saved"])
 }

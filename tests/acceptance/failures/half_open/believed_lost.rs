@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Delay, Lab, LabSpec};
 use serde_json::Value;
 
-use super::{HANG_UP, THREE};
+use super::{CLOSE_STALE_CONNECTIONS_SCRIPT, THREE_HOSTS};
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::{ctl, eventually, started, within};
-use crate::harness::scene::{Scene, VERSION};
-use crate::prefix;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{eventually, member_start_times, run_etcdctl, wait_until};
+use crate::lab_prefix;
 
-const STATUS: &str = r#"
+const STATUS_HCL: &str = r#"
 data "etcd_cluster_status" "main" {
   cluster    = etcd_cluster.main
   depends_on = [etcd_member.this]
@@ -23,73 +23,73 @@ output "status" { value = data.etcd_cluster_status.main }
 "#;
 
 /// How often the state is brought about from the start.
-const TRIES: usize = 5;
+const MAX_SETUP_ATTEMPTS: usize = 5;
 /// The rules that bring it about, on a1 and b1.
-const TABLE: &str = "inet believed";
+const NFT_TABLE: &str = "inet believed";
 
 /// A member's metrics about one peer.
-struct Counted {
+struct PeerMetrics {
     /// Whether it takes it to be connected.
     connected: bool,
     /// How many messages to it have failed.
-    failures: u64,
+    send_failures: u64,
 }
 
 /// Local ports of connections.
-type Ports = BTreeSet<String>;
+type LocalPorts = BTreeSet<String>;
 
 /// A connection that is dialled to a peer.
-struct Dialled {
+struct PeerConnection {
     /// In how many segments something was sent on it.
-    sent: u64,
+    segments_sent: u64,
     /// Whether it is seen to be a stream: the far end speaks on it, and the near one doesn't.
-    stream: bool,
+    is_stream: bool,
 }
 
 /// Waits for a step. If it does not come, all is tried again from the start.
-fn step(what: &str, question: impl FnMut() -> Result<bool>) -> Result<()> {
-    within(what, Duration::from_secs(120), question)
+fn wait_for_step(what: &str, question: impl FnMut() -> Result<bool>) -> Result<()> {
+    wait_until(what, Duration::from_secs(120), question)
 }
 
 /// a1, which leads, and b1, which it is to believe lost.
-pub(crate) struct Pair<'a> {
+pub(crate) struct LeaderAndPeer<'a> {
     pub lab: &'a Lab,
     /// The address at which b1 dials a1.
-    pub a1: &'a str,
+    pub a1_address: &'a str,
     /// The address at which a1 dials b1.
-    pub b1: &'a str,
+    pub b1_address: &'a str,
     /// Runs `etcdctl` on a host.
-    pub ctl: fn(&Lab, &str, &str) -> Result<String>,
+    pub etcdctl: fn(&Lab, &str, &str) -> Result<String>,
     /// The command that asks a1's member for its metrics.
-    pub metrics: &'a str,
+    pub metrics_command: &'a str,
     /// The script that closes stale connections.
-    pub close_stale_connections: &'a str,
+    pub close_stale_script: &'a str,
 }
 
-impl<'a> Pair<'a> {
+impl<'a> LeaderAndPeer<'a> {
     fn for_main_cluster(lab: &'a Lab) -> Self {
         Self {
             lab,
-            a1: "203.0.113.11",
-            b1: "203.0.113.21",
-            ctl,
-            metrics: "cd /etc/etcd/main/pki; curl -s --cacert client-ca.crt --cert operator.crt --key operator.key https://127.0.0.1:2379/metrics",
-            close_stale_connections: HANG_UP,
+            a1_address: "203.0.113.11",
+            b1_address: "203.0.113.21",
+            etcdctl: run_etcdctl,
+            metrics_command: "cd /etc/etcd/main/pki; curl -s --cacert client-ca.crt --cert operator.crt --key operator.key https://127.0.0.1:2379/metrics",
+            close_stale_script: CLOSE_STALE_CONNECTIONS_SCRIPT,
         }
     }
 
     /// The ID of the host's member, and that of the one which it takes for the leader.
-    fn ids(&self, host: &str) -> Result<(u64, u64)> {
-        let said: Value = serde_json::from_str(&(self.ctl)(self.lab, host, "endpoint status -w json")?)?;
+    fn own_and_leader_id(&self, host: &str) -> Result<(u64, u64)> {
+        let said: Value = serde_json::from_str(&(self.etcdctl)(self.lab, host, "endpoint status -w json")?)?;
         let status = &said[0]["Status"];
         let own = status["header"]["member_id"].as_u64().context("no ID")?;
         Ok((own, status["leader"].as_u64().unwrap_or_default()))
     }
 
     /// The metrics of a1's member about b1's.
-    fn counted(&self) -> Result<Counted> {
-        let (b1, _) = self.ids("b1")?;
-        let said = self.lab.exec("a1", self.metrics)?.ok()?;
+    fn metrics_about_b1(&self) -> Result<PeerMetrics> {
+        let (b1, _) = self.own_and_leader_id("b1")?;
+        let said = self.lab.exec("a1", self.metrics_command)?.ok()?;
         let about_b1 = format!("\"{b1:x}\"}} ");
         // A line that is not there yet is 0.
         let number = |name: &str| {
@@ -101,19 +101,19 @@ impl<'a> Pair<'a> {
                 number.parse::<u64>().with_context(|| format!("{name}: {number}"))
             })
         };
-        Ok(Counted {
+        Ok(PeerMetrics {
             connected: number("etcd_network_active_peers{")? == 1,
-            failures: number("etcd_network_peer_sent_failures_total{")?,
+            send_failures: number("etcd_network_peer_sent_failures_total{")?,
         })
     }
 
     /// Whether a1's etcd says that it is connected with b1.
-    pub(crate) fn counts(&self) -> Result<bool> {
-        Ok(self.counted()?.connected)
+    pub(crate) fn counts_b1_as_connected(&self) -> Result<bool> {
+        Ok(self.metrics_about_b1()?.connected)
     }
 
     /// The host's connections to the peer port at the address, by the local port.
-    fn dialled(&self, host: &str, address: &str) -> Result<BTreeMap<String, Dialled>> {
+    fn connections_to(&self, host: &str, address: &str) -> Result<BTreeMap<String, PeerConnection>> {
         // A peer says something on a stream every 1.7 s, and the near end says nothing. A request is answered at once, and etcd sends one every 4 s.
         let list = format!(
             r#"ss -Htni state established state syn-sent 'dst {address} and dport = :2380' | awk '
@@ -127,9 +127,9 @@ impl<'a> Pair<'a> {
             let [port, sent, stream] = words[..] else {
                 bail!("ss on {host}: {line}")
             };
-            let dialled = Dialled {
-                sent: sent.parse()?,
-                stream: stream == "1",
+            let dialled = PeerConnection {
+                segments_sent: sent.parse()?,
+                is_stream: stream == "1",
             };
             Ok((port.to_owned(), dialled))
         });
@@ -137,47 +137,47 @@ impl<'a> Pair<'a> {
     }
 
     /// The local ports of the two streams that the host has dialled to the address. They show what they are when they are some seconds old.
-    fn streams(&self, host: &str, address: &str) -> Result<Ports> {
-        let mut found = Ports::new();
-        step(&format!("{host} hears {address} on two streams"), || {
-            let dialled = self.dialled(host, address)?.into_iter();
-            let streams = dialled.filter(|(_, dialled)| dialled.stream);
+    fn stream_ports(&self, host: &str, address: &str) -> Result<LocalPorts> {
+        let mut found = LocalPorts::new();
+        wait_for_step(&format!("{host} hears {address} on two streams"), || {
+            let dialled = self.connections_to(host, address)?.into_iter();
+            let streams = dialled.filter(|(_, dialled)| dialled.is_stream);
             found = streams.map(|(port, _)| port).collect();
             Ok(found.len() == 2)
         })?;
         Ok(found)
     }
 
-    fn leads(&self) -> Result<bool> {
-        let (own, leader) = self.ids("a1")?;
+    fn a1_is_leader(&self) -> Result<bool> {
+        let (own, leader) = self.own_and_leader_id("a1")?;
         Ok(own == leader)
     }
 
-    fn rules(&self, host: &str, rules: &str) -> Result<()> {
+    fn load_nft_rules(&self, host: &str, rules: &str) -> Result<()> {
         let load = format!("nft -f - <<'END'\n{rules}\nEND");
         self.lab.exec(host, &load)?.ok().map(drop)
     }
 
     /// Refuses what the host dials to the peer port at the address. (Before addresses are translated.)
-    fn refuse(&self, host: &str, address: &str) -> Result<()> {
+    fn reject_connections_to(&self, host: &str, address: &str) -> Result<()> {
         let rules = format!(
-            "table {TABLE} {{\n chain out {{\n  type filter hook output priority -150\n  \
+            "table {NFT_TABLE} {{\n chain out {{\n  type filter hook output priority -150\n  \
              ip daddr {address} tcp dport 2380 tcp flags & (syn | ack) == syn reject with tcp reset\n }}\n}}"
         );
-        self.rules(host, &rules)
+        self.load_nft_rules(host, &rules)
     }
 
     /// Has a1 lead, and believe that it has lost b1. No step depends on which of two things comes first. If a stream ends or another member is
     /// elected in the meantime, as on a machine that is far too busy, all is tried again from the start.
-    pub(crate) fn believe_lost(&self) -> Result<()> {
+    pub(crate) fn make_a1_count_b1_as_lost(&self) -> Result<()> {
         let mut tried = 1;
         loop {
-            let streams = self.lose_b1();
+            let streams = self.try_to_lose_b1();
             for host in ["a1", "b1"] {
-                self.rules(host, &format!("table {TABLE}\ndelete table {TABLE}"))?;
+                self.load_nft_rules(host, &format!("table {NFT_TABLE}\ndelete table {NFT_TABLE}"))?;
             }
-            match streams.and_then(|streams| self.stays_lost(&streams)) {
-                Err(error) if tried < TRIES => {
+            match streams.and_then(|streams| self.assert_b1_stays_lost(&streams)) {
+                Err(error) if tried < MAX_SETUP_ATTEMPTS => {
                     eprintln!("try {tried}: a1 does not believe that it has lost b1: {error:#}")
                 }
                 done => return done,
@@ -187,83 +187,95 @@ impl<'a> Pair<'a> {
     }
 
     /// Leaves rules on a1 and b1. Returns the streams that each of them has dialled to the other.
-    fn lose_b1(&self) -> Result<[Ports; 2]> {
-        step("a1 leads", || {
-            let (own, leader) = self.ids("a1")?;
+    fn try_to_lose_b1(&self) -> Result<[LocalPorts; 2]> {
+        wait_for_step("a1 leads", || {
+            let (own, leader) = self.own_and_leader_id("a1")?;
             if own != leader {
-                for host in THREE {
+                for host in THREE_HOSTS {
                     // Only the leader hands it over.
-                    let _ = (self.ctl)(self.lab, host, &format!("move-leader {own:x}"));
+                    let _ = (self.etcdctl)(self.lab, host, &format!("move-leader {own:x}"));
                 }
             }
-            self.leads()
+            self.a1_is_leader()
         })?;
-        let from_a1 = self.streams("a1", self.b1)?;
+        let from_a1 = self.stream_ports("a1", self.b1_address)?;
 
         // b1's streams end, and it dials none: a1 has no stream for what it says to b1.
-        self.refuse("b1", self.a1)?;
-        let close = format!("ss -K -Htn state established 'dst {} and dport = :2380'", self.a1);
+        self.reject_connections_to("b1", self.a1_address)?;
+        let close = format!(
+            "ss -K -Htn state established 'dst {} and dport = :2380'",
+            self.a1_address
+        );
         self.lab.exec("b1", &close)?.ok()?;
         // Heartbeats, which come more often than probes.
-        step("a1 sends without streams", || {
-            let before = self.dialled("a1", self.b1)?;
+        wait_for_step("a1 sends without streams", || {
+            let before = self.connections_to("a1", self.b1_address)?;
             std::thread::sleep(Duration::from_secs(2));
-            let mut after = self.dialled("a1", self.b1)?;
+            let mut after = self.connections_to("a1", self.b1_address)?;
             after.retain(|port, _| !from_a1.contains(port));
-            let more = |(port, now): (&String, &Dialled)| before.get(port).is_some_and(|old| now.sent >= old.sent + 3);
+            let more = |(port, now): (&String, &PeerConnection)| {
+                before
+                    .get(port)
+                    .is_some_and(|old| now.segments_sent >= old.segments_sent + 3)
+            };
             Ok(after.iter().any(more))
         })?;
 
         // a1 hears of b1 on its own streams only, so that what it sends without streams fails: when a time-out is over, or when it is closed. More of
         // it comes than fails. So something is on its way whenever b1's streams are back. (After addresses were translated. a1 itself refuses, at
         // lo.)
-        let failures = self.counted()?.failures;
+        let failures = self.metrics_about_b1()?.send_failures;
         let keep = from_a1.iter().cloned().collect::<Vec<_>>().join(", ");
         let lose = format!(
-            "table {TABLE} {{\n chain into {{\n  type filter hook input priority 150\n  \
+            "table {NFT_TABLE} {{\n chain into {{\n  type filter hook input priority 150\n  \
              iifname != lo ip saddr {} tcp sport 2380 tcp dport != {{ {keep} }} drop\n }}\n}}",
-            self.b1
+            self.b1_address
         );
-        self.rules("a1", &lose)?;
-        step("what a1 sends fails", || Ok(self.counted()?.failures > failures))?;
-        self.rules("b1", &format!("delete table {TABLE}"))?;
-        let from_b1 = self.streams("b1", self.a1)?;
+        self.load_nft_rules("a1", &lose)?;
+        wait_for_step("what a1 sends fails", || {
+            Ok(self.metrics_about_b1()?.send_failures > failures)
+        })?;
+        self.load_nft_rules("b1", &format!("delete table {NFT_TABLE}"))?;
+        let from_b1 = self.stream_ports("b1", self.a1_address)?;
 
         // Only now do the last requests fail. Those in flight are closed, as the kernel would do after 15 minutes. The queued ones are refused.
-        self.refuse("a1", self.b1)?;
+        self.reject_connections_to("a1", self.b1_address)?;
         let mut closed = String::new();
-        step("what is on its way is closed", || {
-            closed += &self.lab.exec("a1", self.close_stale_connections)?.ok()?;
-            Ok(closed.contains(&format!("{}:2380", self.b1)))
+        wait_for_step("what is on its way is closed", || {
+            closed += &self.lab.exec("a1", self.close_stale_script)?.ok()?;
+            Ok(closed.contains(&format!("{}:2380", self.b1_address)))
         })?;
         let mut failures = 0;
-        step("a1 has nothing more to send, and counts b1 as lost", || {
-            let mut left = self.dialled("a1", self.b1)?;
+        wait_for_step("a1 has nothing more to send, and counts b1 as lost", || {
+            let mut left = self.connections_to("a1", self.b1_address)?;
             left.retain(|port, _| !from_a1.contains(port));
             for port in left.keys() {
                 self.lab.exec("a1", &format!("ss -K -Htn 'sport = :{port}'"))?.ok()?;
             }
-            let counted = self.counted()?;
-            let before = std::mem::replace(&mut failures, counted.failures);
+            let counted = self.metrics_about_b1()?;
+            let before = std::mem::replace(&mut failures, counted.send_failures);
             Ok(left.is_empty() && failures == before && !counted.connected)
         })?;
         Ok([from_a1, from_b1])
     }
 
     /// Sees that it is so when nothing is in the way any more.
-    fn stays_lost(&self, streams: &[Ports; 2]) -> Result<()> {
+    fn assert_b1_stays_lost(&self, streams: &[LocalPorts; 2]) -> Result<()> {
         for _ in 0..5 {
-            ensure!(!self.counts()?, "a1 counts b1 as connected again");
+            ensure!(!self.counts_b1_as_connected()?, "a1 counts b1 as connected again");
             std::thread::sleep(Duration::from_millis(200));
         }
-        let now = [self.streams("a1", self.b1)?, self.streams("b1", self.a1)?];
+        let now = [
+            self.stream_ports("a1", self.b1_address)?,
+            self.stream_ports("b1", self.a1_address)?,
+        ];
         ensure!(now == *streams, "the streams were {streams:?}, and are {now:?}");
-        ensure!(self.leads()?, "a1 leads no more");
+        ensure!(self.a1_is_leader()?, "a1 leads no more");
         Ok(())
     }
 }
 
-fn connected(status: &Value, from: &str, to: &str) -> Result<bool> {
+fn link_is_connected(status: &Value, from: &str, to: &str) -> Result<bool> {
     let links = status["links"].as_array().context("no links")?;
     let found = links.iter().find(|link| link["from"] == from && link["to"] == to);
     found
@@ -273,50 +285,57 @@ fn connected(status: &Value, from: &str, to: &str) -> Result<bool> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_change_goes_on_where_etcd_believes_a_peer_lost() -> Result<()> {
-    let lab = Builder::standard(&prefix("believed")).only(&THREE).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
-    let plain = Configuration::new(&lab, &THREE, VERSION)?;
-    let scene = Scene::bootstrap_with_config(&lab, &THREE, &plain)?;
-    let pair = Pair::for_main_cluster(&lab);
-    pair.believe_lost()?;
+fn a_change_continues_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("believed"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    lab.set_all_link_delays(Delay::ms(25.0))?;
+    let plain = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
+    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &plain)?;
+    let pair = LeaderAndPeer::for_main_cluster(&lab);
+    pair.make_a1_count_b1_as_lost()?;
 
     // The status tells what is there. Streams show what they are when they are some seconds old.
-    scene.terraform.write("main.tf", &(plain.render() + STATUS))?;
+    scene.terraform.write_file("main.tf", &(plain.render() + STATUS_HCL))?;
     eventually("the status knows that they are connected", || {
         scene.terraform.apply()?;
         let status = scene.terraform.state()?["values"]["outputs"]["status"]["value"].take();
-        Ok(connected(&status, "a1", "b1")? && status["healthy"] == true)
+        Ok(link_is_connected(&status, "a1", "b1")? && status["healthy"] == true)
     })?;
-    ensure!(!pair.counts()?, "looking has changed something");
+    ensure!(!pair.counts_b1_as_connected()?, "looking has changed something");
 
     // c1 is restarted, and everybody is asked whom they reach.
-    let before = started(&lab, &THREE)?;
-    let other = plain.member("config", "each.key == \"c1\" ? { \"snapshot-count\" = \"20000\" } : {}");
-    scene.terraform.write("main.tf", &other.render())?;
+    let before = member_start_times(&lab, &THREE_HOSTS)?;
+    let other = plain.with_member("config", "each.key == \"c1\" ? { \"snapshot-count\" = \"20000\" } : {}");
+    scene.terraform.write_file("main.tf", &other.render())?;
     scene.terraform.apply()?;
-    ensure!(pair.counts()?, "a1 counts b1 as lost still");
-    let after = started(&lab, &THREE)?;
+    ensure!(pair.counts_b1_as_connected()?, "a1 counts b1 as lost still");
+    let after = member_start_times(&lab, &THREE_HOSTS)?;
     ensure!(after["a1"] == before["a1"] && after["b1"] == before["b1"] && after["c1"] != before["c1"]);
-    scene.is_whole()?;
+    scene.assert_healthy()?;
     scene.terraform.destroy().map(drop)
 }
 
 /// An etcd before 3.5.30 adds a member only where all are connected with the leader, as it counts.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_member_is_added_where_etcd_believes_a_peer_lost() -> Result<()> {
+fn a_member_is_added_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix("believed-add")).only(&four).up()?;
-    lab.wan_everywhere(Delay::ms(25.0))?;
-    let mut scene = Scene::bootstrap_with_version(&lab, &THREE, "3.4.23")?;
-    Pair::for_main_cluster(&lab).believe_lost()?;
-    let members = started(&lab, &THREE)?;
+    let lab = LabSpec::standard(&lab_prefix("believed-add"))
+        .only_hosts(&four)
+        .start()?;
+    lab.set_all_link_delays(Delay::ms(25.0))?;
+    let mut scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.4.23")?;
+    LeaderAndPeer::for_main_cluster(&lab).make_a1_count_b1_as_lost()?;
+    let members = member_start_times(&lab, &THREE_HOSTS)?;
     let more = Configuration::new(&lab, &four, "3.4.23")?;
-    scene.terraform.write("main.tf", &more.render())?;
+    scene.terraform.write_file("main.tf", &more.render())?;
     scene.terraform.apply()?;
-    ensure!(started(&lab, &THREE)? == members, "a member was restarted");
-    scene.hosts = four.to_vec();
-    scene.is_whole()?;
+    ensure!(
+        member_start_times(&lab, &THREE_HOSTS)? == members,
+        "a member was restarted"
+    );
+    scene.member_hosts = four.to_vec();
+    scene.assert_healthy()?;
     scene.terraform.destroy().map(drop)
 }

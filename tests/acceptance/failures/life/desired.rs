@@ -8,9 +8,9 @@ use etcd_lab::Lab;
 
 use crate::disasters::restore;
 use crate::disasters::snapshots;
-use crate::harness::chance::Chance;
-use crate::harness::configuration::{Configuration, quoted};
-use crate::security::access::ACCESS;
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::rng::SeededRng;
+use crate::security::access::ACCESS_CONTROL_HCL;
 
 pub(super) const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 pub(super) const VERSIONS: [&str; 4] = ["3.4.23", "3.5.30", "3.6.16", "3.7.3"];
@@ -21,26 +21,26 @@ pub(super) type Hosts = BTreeSet<&'static str>;
 pub(super) struct DesiredCluster {
     pub hosts: Hosts,
     /// A place in [`VERSIONS`].
-    pub version: usize,
+    pub version_index: usize,
     pub allow_downgrade: bool,
     /// How often an option was changed.
-    pub options: u32,
-    pub rotations: u32,
+    pub option_changes: u32,
+    pub ca_rotations: u32,
     /// The server that only dials out.
-    pub home: Option<&'static str>,
+    pub outbound_only_host: Option<&'static str>,
     /// How often each machine was replaced.
-    pub instances: BTreeMap<&'static str, u32>,
-    pub access: bool,
+    pub machine_replacements: BTreeMap<&'static str, u32>,
+    pub has_access_control: bool,
     pub leader_networks: Option<&'static [&'static str]>,
-    pub snapshot: Option<PathBuf>,
-    pub restore: Option<PathBuf>,
+    pub snapshot_path: Option<PathBuf>,
+    pub restore_from: Option<PathBuf>,
 }
 
 impl DesiredCluster {
-    pub(super) fn first(chance: &mut Chance) -> Self {
+    pub(super) fn initial(chance: &mut SeededRng) -> Self {
         Self {
             hosts: ["a1", "b1", "c1"].into(),
-            version: chance.choose(&[0, 1, 2, 3]).unwrap_or_default(),
+            version_index: chance.choose(&[0, 1, 2, 3]).unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -50,30 +50,36 @@ impl DesiredCluster {
         let lab = Lab::attach(lab.prefix())?;
         let hosts: Vec<&str> = self.hosts.iter().copied().collect();
         // With so few entries between raft snapshots, a member that was away gets a snapshot from the leader.
-        let options = format!("{{ \"snapshot-count\" = \"{}\" }}", 200 + self.options);
-        let mut configuration = Configuration::new(&lab, &hosts, VERSIONS[self.version])?
-            .member("config", options)
-            .member("allow_downgrade", self.allow_downgrade.to_string())
-            .cluster("tls", format!("{{ ca_rotation = \"{}\" }}", self.rotations));
+        let options = format!("{{ \"snapshot-count\" = \"{}\" }}", 200 + self.option_changes);
+        let mut configuration = Configuration::new(&lab, &hosts, VERSIONS[self.version_index])?
+            .with_member("config", options)
+            .with_member("allow_downgrade", self.allow_downgrade.to_string())
+            .with_cluster("tls", format!("{{ ca_rotation = \"{}\" }}", self.ca_rotations));
         for host in hosts {
-            let instance = self.instances.get(host).unwrap_or(&0);
-            configuration = configuration.server(host, "instance_id", format!("\"{host}-{instance}\""));
-            if self.home == Some(host) {
-                configuration = configuration
-                    .server(host, "outbound_only", "true")
-                    .server(host, "peer_port", "2390");
+            let instance = self.machine_replacements.get(host).unwrap_or(&0);
+            configuration = configuration.with_server(host, "instance_id", format!("\"{host}-{instance}\""));
+            if self.outbound_only_host == Some(host) {
+                configuration =
+                    configuration
+                        .with_server(host, "outbound_only", "true")
+                        .with_server(host, "peer_port", "2390");
             }
         }
         if let Some(networks) = self.leader_networks {
-            configuration = configuration.cluster("leader_networks", serde_json::to_string(networks)?);
+            configuration = configuration.with_cluster("leader_networks", serde_json::to_string(networks)?);
         }
-        if let Some(file) = &self.restore {
-            configuration = configuration.cluster("restore", restore::restore(file, ""));
+        if let Some(file) = &self.restore_from {
+            configuration = configuration.with_cluster("restore", restore::restore_hcl(file, ""));
         }
-        let snapshot = |file: &Path| snapshots::resource(&format!("path = {}", quoted(&file.display().to_string())));
-        let snapshot = self.snapshot.as_deref().map(snapshot).unwrap_or_default();
+        let snapshot =
+            |file: &Path| snapshots::snapshot_hcl(&format!("path = {}", hcl_string(&file.display().to_string())));
+        let snapshot = self.snapshot_path.as_deref().map(snapshot).unwrap_or_default();
         // Without the outputs of the status, which change while a fault dies away.
-        let access = ACCESS.split_once("data ").filter(|_| self.access).unwrap_or_default().0;
+        let access = ACCESS_CONTROL_HCL
+            .split_once("data ")
+            .filter(|_| self.has_access_control)
+            .unwrap_or_default()
+            .0;
         Ok(configuration.render() + &snapshot + access)
     }
 }

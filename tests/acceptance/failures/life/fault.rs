@@ -5,18 +5,18 @@ use etcd_lab::{CONTROLLER, Lab};
 
 use super::change::Change;
 use super::desired::Hosts;
-use crate::harness::chance::Chance;
-use crate::harness::outside::on;
-use crate::harness::running::Running;
+use crate::harness::background_terraform::BackgroundTerraform;
+use crate::harness::observe::run_on;
+use crate::harness::rng::SeededRng;
 
 const SITES: [&str; 3] = ["A", "B", "C"];
 
 /// A volume for the members' data. While `/detached` exists, the host boots without it.
-const VOLUME: &str = "[Unit]\nAssertPathExists=!/detached\n[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nOptions=bind\n\
+const VOLUME_MOUNT_UNIT: &str = "[Unit]\nAssertPathExists=!/detached\n[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nOptions=bind\n\
     [Install]\nWantedBy=multi-user.target\n";
 
 /// Takes every block, also those that are reserved for root.
-const FILL: &str = "mkdir /filler; for size in 1G 64M 4M 256K 16K 4K; do \
+const FILL_DISK_SCRIPT: &str = "mkdir /filler; for size in 1G 64M 4M 256K 16K 4K; do \
     while fallocate -l $size /filler/$((count += 1)) 2>/dev/null; do :; done; done";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +32,13 @@ pub(super) enum Fault {
     Frozen(&'static str),
 }
 
-pub(super) fn give_volume(lab: &Lab, host: &str) -> Result<()> {
-    lab.write_file(host, "/etc/systemd/system/var-lib-etcd.mount", VOLUME.as_bytes())?;
-    on(
+pub(super) fn mount_data_volume(lab: &Lab, host: &str) -> Result<()> {
+    lab.write_file(
+        host,
+        "/etc/systemd/system/var-lib-etcd.mount",
+        VOLUME_MOUNT_UNIT.as_bytes(),
+    )?;
+    run_on(
         lab,
         host,
         "mkdir /volume && systemctl enable --now var-lib-etcd.mount && sync -f /",
@@ -44,7 +48,7 @@ pub(super) fn give_volume(lab: &Lab, host: &str) -> Result<()> {
 
 impl Fault {
     /// One step in nine has none.
-    pub(super) fn draw(chance: &mut Chance, members: &Hosts, changes: &[Change]) -> Option<Self> {
+    pub(super) fn random(chance: &mut SeededRng, members: &Hosts, changes: &[Change]) -> Option<Self> {
         let mut hosts: Vec<&'static str> = members.iter().copied().collect();
         for change in changes {
             if let Change::Grow(host) = change {
@@ -65,23 +69,23 @@ impl Fault {
         ])?
     }
 
-    pub(super) fn strike(self, lab: &Lab, apply: &mut Running) -> Result<()> {
+    pub(super) fn inject(self, lab: &Lab, apply: &mut BackgroundTerraform) -> Result<()> {
         // The test's own handle would put an address back that has moved.
         let lab = &Lab::attach(lab.prefix())?;
         match self {
             // The apply may have ended before this moment.
-            Self::ProviderKilled => apply.kill_provider().or_else(|error| match apply.ended()? {
+            Self::ProviderKilled => apply.kill_provider().or_else(|error| match apply.has_ended()? {
                 true => Ok(()),
                 false => Err(error),
             }),
             Self::PowerCut(host) => lab.power_off(host),
             Self::PowerCutOfAll => lab.power_off_together(&lab.hosts()),
-            Self::SiteCut(site) => beyond(site).try_for_each(|other| lab.cut(site, other)),
+            Self::SiteCut(site) => other_link_ends(site).try_for_each(|other| lab.cut_link(site, other)),
             Self::NatForgets(site) => lab.forget_connections(site),
-            Self::FullDisk(host) => on(lab, host, FILL).map(drop),
+            Self::FullDisk(host) => run_on(lab, host, FILL_DISK_SCRIPT).map(drop),
             Self::DiskNotMounted(host) => {
-                on(lab, host, "touch /detached && sync /detached /")?;
-                lab.reset(host)
+                run_on(lab, host, "touch /detached && sync /detached /")?;
+                lab.power_cycle(host)
             }
             Self::Frozen(host) => lab.freeze(host),
         }
@@ -93,18 +97,18 @@ impl Fault {
             Self::ProviderKilled | Self::NatForgets(_) => Ok(()),
             Self::PowerCut(host) => lab.power_on(host),
             Self::PowerCutOfAll => lab.power_on_together(&lab.hosts()),
-            Self::SiteCut(site) => beyond(site).try_for_each(|other| lab.heal(site, other)),
-            Self::FullDisk(host) => on(lab, host, "rm -r /filler && sync -f /").map(drop),
+            Self::SiteCut(site) => other_link_ends(site).try_for_each(|other| lab.heal_link(site, other)),
+            Self::FullDisk(host) => run_on(lab, host, "rm -r /filler && sync -f /").map(drop),
             Self::DiskNotMounted(host) => {
-                on(lab, host, "rm /detached && sync /")?;
-                lab.reset(host)
+                run_on(lab, host, "rm /detached && sync /")?;
+                lab.power_cycle(host)
             }
             Self::Frozen(host) => lab.thaw(host),
         }
     }
 }
 
-fn beyond(site: &str) -> impl Iterator<Item = &'static str> {
+fn other_link_ends(site: &str) -> impl Iterator<Item = &'static str> {
     SITES
         .into_iter()
         .filter(move |other| *other != site)

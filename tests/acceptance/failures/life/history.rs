@@ -13,23 +13,30 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use etcd_client::{Compare, CompareOp, GetResponse, Txn, TxnOp, TxnOpResponse};
-use etcd_lab::{Lab, cache_folder};
+use etcd_lab::{Lab, cache_dir};
 use serde::Serialize;
 
 use super::desired::{HOSTS, Hosts};
-use crate::harness::chance::Chance;
-use crate::harness::outside::eventually;
-use crate::harness::writer::client::Client;
+use crate::harness::observe::eventually;
+use crate::harness::rng::SeededRng;
+use crate::harness::writer::client::MemberClient;
 
-const PACE: Duration = Duration::from_millis(400);
-const PATIENCE: Duration = Duration::from_secs(2);
+const MEAN_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Few keys, so that clients meet each other's writes. A put hides a lost write before it, so most writes are swaps.
 const KEYS: [u8; 4] = [0, 1, 2, 3];
-const KINDS: [Kind; 6] = [Kind::Get, Kind::Get, Kind::Swap, Kind::Swap, Kind::Swap, Kind::Put];
+const OPERATION_MIX: [OperationKind; 6] = [
+    OperationKind::Get,
+    OperationKind::Get,
+    OperationKind::Swap,
+    OperationKind::Swap,
+    OperationKind::Swap,
+    OperationKind::Put,
+];
 
 #[derive(Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum OperationKind {
     Get,
     Put,
     Swap,
@@ -39,7 +46,7 @@ enum Kind {
 struct Operation {
     client: usize,
     host: &'static str,
-    kind: Kind,
+    kind: OperationKind,
     key: String,
     value: String,
     expected: String,
@@ -51,27 +58,27 @@ struct Operation {
 
 /// What the test and the clients' thread share.
 #[derive(Default)]
-struct Shared {
+struct SharedClientState {
     hosts: Mutex<Hosts>,
-    writes: AtomicU64,
-    over: AtomicBool,
+    acknowledged_writes: AtomicU64,
+    should_stop: AtomicBool,
 }
 
 /// The record of one cluster, from its founding or its restore on.
 pub(super) struct History {
     pub number: usize,
     file: PathBuf,
-    shared: Arc<Shared>,
+    shared: Arc<SharedClientState>,
     thread: Option<JoinHandle<Result<()>>>,
 }
 
 impl History {
-    pub(super) fn begin(lab: &Lab, folder: &Path, number: usize, hosts: &Hosts) -> Result<Self> {
+    pub(super) fn start_recording(lab: &Lab, folder: &Path, number: usize, hosts: &Hosts) -> Result<Self> {
         let file = folder.join(format!("history-{number}"));
-        let clients = Clients {
-            prefix: lab.prefix().to_owned(),
-            keys: format!("history-{number}/"),
-            began: Instant::now(),
+        let clients = RecordingClients {
+            lab_prefix: lab.prefix().to_owned(),
+            key_prefix: format!("history-{number}/"),
+            started_at: Instant::now(),
             file: File::create(&file)?,
             shared: Arc::default(),
             last_known_values: RefCell::default(),
@@ -82,29 +89,29 @@ impl History {
             shared: Arc::clone(&clients.shared),
             thread: Some(std::thread::spawn(move || clients.run())),
         };
-        history.through(hosts);
+        history.set_hosts(hosts);
         Ok(history)
     }
 
-    pub(super) fn through(&self, hosts: &Hosts) {
+    pub(super) fn set_hosts(&self, hosts: &Hosts) {
         let mut known = self.shared.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         known.clone_from(hosts);
     }
 
     /// How many writes were acknowledged.
-    pub(super) fn writes(&self) -> u64 {
-        self.shared.writes.load(Ordering::Relaxed)
+    pub(super) fn acknowledged_writes(&self) -> u64 {
+        self.shared.acknowledged_writes.load(Ordering::Relaxed)
     }
 
     /// Stops the clients, and checks the history.
-    pub(super) fn end(&mut self) -> Result<()> {
+    pub(super) fn stop_and_check(&mut self) -> Result<()> {
         // What the last step did to the keys shows only in later operations.
-        let enough = self.writes() + 20;
-        eventually("the clients write", || Ok(self.writes() >= enough))?;
-        self.shared.over.store(true, Ordering::Relaxed);
+        let enough = self.acknowledged_writes() + 20;
+        eventually("the clients write", || Ok(self.acknowledged_writes() >= enough))?;
+        self.shared.should_stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("the history has ended")?;
         thread.join().map_err(|_| anyhow!("a client panicked"))??;
-        let checker = cache_folder().join("linearizability/linearizability");
+        let checker = cache_dir().join("linearizability/linearizability");
         let verdict = Command::new(checker).arg(&self.file).output();
         let verdict = verdict.context("starting the checker, which tests/setup builds")?;
         ensure!(verdict.status.success(), "{}", String::from_utf8_lossy(&verdict.stderr));
@@ -115,24 +122,24 @@ impl History {
 
 impl Drop for History {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::Relaxed);
+        self.shared.should_stop.store(true, Ordering::Relaxed);
     }
 }
 
-struct Clients {
-    prefix: String,
+struct RecordingClients {
+    lab_prefix: String,
     /// A restored cluster has the keys of earlier histories, so each history has its own.
-    keys: String,
-    began: Instant,
+    key_prefix: String,
+    started_at: Instant,
     file: File,
-    shared: Arc<Shared>,
+    shared: Arc<SharedClientState>,
     /// The value that a swap expects, by key.
     last_known_values: RefCell<BTreeMap<String, String>>,
 }
 
-impl Clients {
+impl RecordingClients {
     fn run(self) -> Result<()> {
-        Lab::attach(&self.prefix)?.enter_controller()?;
+        Lab::attach(&self.lab_prefix)?.enter_controller()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let clients = HOSTS
             .iter()
@@ -142,28 +149,28 @@ impl Clients {
     }
 
     async fn run_client(&self, number: usize, host: &'static str) -> Result<()> {
-        let mut client = Client::new(&self.prefix, host).with_roots_certificate();
-        let mut chance = Chance::with_seed(number as u64);
-        for count in (0_u64..).take_while(|_| !self.shared.over.load(Ordering::Relaxed)) {
-            tokio::time::sleep(PACE.mul_f64(2.0 * chance.fraction())).await;
+        let mut client = MemberClient::new(&self.lab_prefix, host).with_root_certificate();
+        let mut chance = SeededRng::with_seed(number as u64);
+        for count in (0_u64..).take_while(|_| !self.shared.should_stop.load(Ordering::Relaxed)) {
+            tokio::time::sleep(MEAN_REQUEST_INTERVAL.mul_f64(2.0 * chance.fraction())).await;
             if !self.shared.hosts.lock().is_ok_and(|hosts| hosts.contains(host)) {
                 continue;
             }
-            let key = format!("{}{}", self.keys, chance.choose(&KEYS).context("no key")?);
+            let key = format!("{}{}", self.key_prefix, chance.choose(&KEYS).context("no key")?);
             let mut operation = Operation {
                 client: number,
                 host,
-                kind: chance.choose(&KINDS).context("no kind")?,
+                kind: chance.choose(&OPERATION_MIX).context("no kind")?,
                 value: format!("{host}-{count}"),
                 expected: self.last_known_values.borrow().get(&key).cloned().unwrap_or_default(),
                 key,
                 found: String::new(),
-                call: self.began.elapsed().as_micros(),
+                call: self.started_at.elapsed().as_micros(),
                 returned: None,
             };
-            if let Ok(found) = client.send_request(PATIENCE, |etcd| operation.send(etcd)).await {
-                (operation.found, operation.returned) = (found, Some(self.began.elapsed().as_micros()));
-                self.note(&operation);
+            if let Ok(found) = client.send_request(REQUEST_TIMEOUT, |etcd| operation.send(etcd)).await {
+                (operation.found, operation.returned) = (found, Some(self.started_at.elapsed().as_micros()));
+                self.record_result(&operation);
             }
             (&self.file).write_all((serde_json::to_string(&operation)? + "\n").as_bytes())?;
             if operation.returned.is_none() {
@@ -174,9 +181,12 @@ impl Clients {
         Ok(())
     }
 
-    fn note(&self, answered: &Operation) {
-        let wrote = answered.kind == Kind::Put || answered.kind == Kind::Swap && answered.found == answered.expected;
-        self.shared.writes.fetch_add(u64::from(wrote), Ordering::Relaxed);
+    fn record_result(&self, answered: &Operation) {
+        let wrote = answered.kind == OperationKind::Put
+            || answered.kind == OperationKind::Swap && answered.found == answered.expected;
+        self.shared
+            .acknowledged_writes
+            .fetch_add(u64::from(wrote), Ordering::Relaxed);
         let now = if wrote { &answered.value } else { &answered.found };
         self.last_known_values
             .borrow_mut()
@@ -189,9 +199,9 @@ impl Operation {
     async fn send(&self, mut etcd: etcd_client::Client) -> Result<String, etcd_client::Error> {
         let (key, value) = (self.key.as_str(), self.value.as_str());
         match self.kind {
-            Kind::Get => value_in(&etcd.get(key, None).await?),
-            Kind::Put => etcd.put(key, value, None).await.map(|_| String::new()),
-            Kind::Swap => {
+            OperationKind::Get => value_in(&etcd.get(key, None).await?),
+            OperationKind::Put => etcd.put(key, value, None).await.map(|_| String::new()),
+            OperationKind::Swap => {
                 let is_as_expected = match self.expected.as_str() {
                     "" => Compare::version(key, CompareOp::Equal, 0),
                     expected => Compare::value(key, CompareOp::Equal, expected),

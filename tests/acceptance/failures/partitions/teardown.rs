@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Lab;
 
-use super::change::{ENDS, cut, hasty, heal, names_what_is_cut_off};
-use super::{FIVE, lab};
+use super::change::{MAX_APPLY_TIME, assert_names_cut_server, cut_site_b, heal_site_b, with_short_timeouts};
+use super::{FIVE_HOSTS, lab_with_latency};
 use crate::harness::configuration::Configuration;
-use crate::harness::outside::leftovers;
-use crate::harness::scene::{Scene, VERSION};
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::leftovers;
 
-const DESTROY: [&str; 4] = ["destroy", "-auto-approve", "-input=false", "-no-color"];
+const DESTROY_ARGUMENTS: [&str; 4] = ["destroy", "-auto-approve", "-input=false", "-no-color"];
 /// Has the services of site B take a while to stop, so that there is a moment in which they do.
-const SLOWLY: &str = "d=/run/systemd/system/etcd-main.service.d; mkdir -p $d; \
+const SLOW_STOP_SCRIPT: &str = "d=/run/systemd/system/etcd-main.service.d; mkdir -p $d; \
     printf '[Service]\\nExecStop=/bin/sleep 5\\n' >$d/slow.conf; systemctl daemon-reload";
-const USUALLY: &str = "rm -r /run/systemd/system/etcd-main.service.d; systemctl daemon-reload";
+const UNDO_SLOW_STOP_SCRIPT: &str = "rm -r /run/systemd/system/etcd-main.service.d; systemctl daemon-reload";
 
-fn nothing_is_left(lab: &Lab, hosts: &[&str]) -> Result<()> {
+fn assert_no_leftovers(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         let left = leftovers(lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
@@ -26,7 +26,7 @@ fn nothing_is_left(lab: &Lab, hosts: &[&str]) -> Result<()> {
 }
 
 /// The commands that a destroy advises for an unreachable server.
-const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
+const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
     systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -r /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
     rm -r /etc/etcd/main /usr/bin/etcdctl-main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
     /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
@@ -35,49 +35,50 @@ const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main
 /// The servers of site B run their scripts, but their answers are lost.
 #[test]
 #[ignore = "in a slice: tests/slow cuts"]
-fn while_everything_is_destroyed() -> Result<()> {
-    let lab = lab("cut-destroy")?;
-    let scene = Scene::bootstrap(&lab, &FIVE)?;
-    scene.terraform.judge.accept("server-left-behind");
-    scene
-        .terraform
-        .write("main.tf", &hasty(Configuration::new(&lab, &FIVE, VERSION)?).render())?;
+fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
+    let lab = lab_with_latency("cut-destroy")?;
+    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    scene.terraform.checker.allow_degraded_on("server-left-behind");
+    scene.terraform.write_file(
+        "main.tf",
+        &with_short_timeouts(Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?).render(),
+    )?;
     for host in ["b1", "b2"] {
-        lab.exec(host, SLOWLY)?.ok()?;
+        lab.exec(host, SLOW_STOP_SCRIPT)?.ok()?;
     }
-    let mut running = scene.terraform.start(&DESTROY)?;
+    let mut running = scene.terraform.start_in_background(&DESTROY_ARGUMENTS)?;
     let start = Instant::now();
     let stops = |host: &str| {
         let state = lab.exec(host, "systemctl is-active etcd-main")?;
         Ok::<_, anyhow::Error>(state.stdout.trim() == "deactivating")
     };
     while !stops("b1")? {
-        ensure!(!running.ended()?, "it ended before it was seen to begin");
-        ensure!(start.elapsed() < ENDS, "it does not begin");
+        ensure!(!running.has_ended()?, "it ended before it was seen to begin");
+        ensure!(start.elapsed() < MAX_APPLY_TIME, "it does not begin");
     }
-    cut(&lab)?;
+    cut_site_b(&lab)?;
     let cut_at = Instant::now();
-    while !running.ended()? {
-        ensure!(cut_at.elapsed() < ENDS, "the destroy does not end");
+    while !running.has_ended()? {
+        ensure!(cut_at.elapsed() < MAX_APPLY_TIME, "the destroy does not end");
         std::thread::sleep(Duration::from_millis(50));
     }
     let said = running.wait()?;
     eprintln!("destroyed, site B cut off: it ended after {:.1?}", cut_at.elapsed());
     ensure!(!said.success(), "it succeeded with a site cut off: {}", said.stdout);
-    names_what_is_cut_off("everything destroyed", &said)?;
-    heal(&lab)?;
+    assert_names_cut_server("everything destroyed", &said)?;
+    heal_site_b(&lab)?;
     for host in ["b1", "b2"] {
-        lab.exec(host, USUALLY)?.ok()?;
+        lab.exec(host, UNDO_SLOW_STOP_SCRIPT)?.ok()?;
     }
     let begun = Instant::now();
     scene.terraform.destroy().context("after the cut")?;
     eprintln!("destroyed, after the cut: {:.1?}", begun.elapsed());
-    nothing_is_left(&lab, &FIVE)?;
+    assert_no_leftovers(&lab, &FIVE_HOSTS)?;
 
     // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their leftovers.
-    let scene = Scene::bootstrap(&lab, &FIVE)?;
-    scene.terraform.judge.accept("server-left-behind");
-    cut(&lab)?;
+    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    scene.terraform.checker.allow_degraded_on("server-left-behind");
+    cut_site_b(&lab)?;
     let begun = Instant::now();
     let said = scene.terraform.destroy().context("with site B cut off")?;
     eprintln!("destroyed, site B cut off before: {:.1?}", begun.elapsed());
@@ -90,10 +91,10 @@ fn while_everything_is_destroyed() -> Result<()> {
             ensure!(said.contains(&words), "not said: {words}\n{said}");
         }
     }
-    nothing_is_left(&lab, &["a1", "a2", "c1"])?;
-    heal(&lab)?;
+    assert_no_leftovers(&lab, &["a1", "a2", "c1"])?;
+    heal_site_b(&lab)?;
     for host in ["b1", "b2"] {
-        lab.exec(host, BY_HAND)?.ok()?;
+        lab.exec(host, ADVISED_CLEANUP_SCRIPT)?.ok()?;
     }
-    nothing_is_left(&lab, &FIVE)
+    assert_no_leftovers(&lab, &FIVE_HOSTS)
 }

@@ -17,9 +17,9 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// How long to wait before a member is dialled again that did not let itself be dialled.
-const AGAIN: Duration = Duration::from_millis(100);
+const REDIAL_DELAY: Duration = Duration::from_millis(100);
 /// How many keys are read at once.
-const PAGE: i64 = 5000;
+const KEYS_PER_PAGE: i64 = 5000;
 /// Prints the paths that exist, and the member's port for clients. It is one script, since it runs several times a second while a member is down.
 const LOOKUP_SCRIPT: &str = r#"for path in /etc/plain-client /var/lib/rancher/k3s/server/tls/etcd; do
   if test -e "$path"; then echo "$path"; fi
@@ -28,42 +28,42 @@ path=/etc/etcd/main/etcd.yaml
 if test -e "$path"; then echo "$path"; sed -n 's/^listen-client-urls: .*:\([0-9]*\)[^0-9]*$/\1/p' "$path"; fi"#;
 
 /// A client of the member on one host of the cluster `main`.
-pub(crate) struct Client {
-    prefix: String,
+pub(crate) struct MemberClient {
+    lab_prefix: String,
     host: String,
     /// The name of the certificate on the host that it shows.
-    certificate: &'static str,
-    way: Option<Way>,
-    looking: Option<JoinHandle<Result<Way>>>,
-    connected: Option<etcd_client::Client>,
+    certificate_name: &'static str,
+    endpoint: Option<MemberEndpoint>,
+    pending_lookup: Option<JoinHandle<Result<MemberEndpoint>>>,
+    connection: Option<etcd_client::Client>,
 }
 
 /// The name of the member, and what to trust and to show.
-type Tls = (ServerName<'static>, Arc<rustls::ClientConfig>);
+type TlsSettings = (ServerName<'static>, Arc<rustls::ClientConfig>);
 
 /// Where the member is, and what to trust and to show: those that lie on its host.
 #[derive(Clone)]
-struct Way {
+struct MemberEndpoint {
     address: String,
-    tls: Option<Tls>,
+    tls: Option<TlsSettings>,
 }
 
-impl Client {
+impl MemberClient {
     /// A client that looks up where the member is when it first needs it.
     pub(crate) fn new(prefix: &str, host: &str) -> Self {
         Self {
-            prefix: prefix.to_owned(),
+            lab_prefix: prefix.to_owned(),
             host: host.to_owned(),
-            certificate: "server",
-            way: None,
-            looking: None,
-            connected: None,
+            certificate_name: "server",
+            endpoint: None,
+            pending_lookup: None,
+            connection: None,
         }
     }
 
     /// The same with root's certificate, which access control lets do everything.
-    pub(crate) fn with_roots_certificate(mut self) -> Self {
-        self.certificate = "operator";
+    pub(crate) fn with_root_certificate(mut self) -> Self {
+        self.certificate_name = "operator";
         self
     }
 
@@ -86,27 +86,27 @@ impl Client {
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
-        let client = self.client(patience).await?;
+        let client = self.connect(patience).await?;
         let Ok(answer) = timeout(patience, request(client.clone())).await else {
-            self.connected = None;
+            self.connection = None;
             bail!("no answer in {patience:?}");
         };
-        self.connected = answer.is_ok().then_some(client);
+        self.connection = answer.is_ok().then_some(client);
         if answer.is_err() {
             // The certificates may be others by now.
-            self.way = None;
+            self.endpoint = None;
         }
         Ok(answer?)
     }
 
     /// The numbers of all keys that begin with `keys`, read from a quorum.
-    pub(super) async fn numbers(&mut self, keys: &str, patience: Duration) -> Result<BTreeSet<u64>> {
-        let mut client = self.client(patience).await?;
+    pub(super) async fn key_numbers(&mut self, keys: &str, patience: Duration) -> Result<BTreeSet<u64>> {
+        let mut client = self.connect(patience).await?;
         let mut numbers = BTreeSet::new();
         let mut from = keys.to_owned();
         loop {
             let options = GetOptions::new().with_range(format!("{keys}:")).with_keys_only();
-            let page = client.get(from.clone(), Some(options.with_limit(PAGE)));
+            let page = client.get(from.clone(), Some(options.with_limit(KEYS_PER_PAGE)));
             let page = timeout(patience, page).await.context("no answer")??;
             for pair in page.kvs() {
                 let key = pair.key_str()?;
@@ -119,11 +119,11 @@ impl Client {
         }
     }
 
-    async fn client(&mut self, patience: Duration) -> Result<etcd_client::Client> {
-        if let Some(client) = &self.connected {
+    async fn connect(&mut self, patience: Duration) -> Result<etcd_client::Client> {
+        if let Some(client) = &self.connection {
             return Ok(client.clone());
         }
-        let way = self.way(patience).await;
+        let way = self.resolve_endpoint(patience).await;
         let connecting = async {
             etcd_client::Client::from_channel(etcd_client::Channel::Tonic(dial(way?).await?), None)
                 .await
@@ -132,33 +132,33 @@ impl Client {
         let client = match timeout(patience, connecting).await {
             Ok(client) => client,
             Err(_) => {
-                self.way = None;
+                self.endpoint = None;
                 bail!("no connection in {patience:?}")
             }
         };
         if client.is_err() {
-            self.way = None;
-            tokio::time::sleep(AGAIN).await;
+            self.endpoint = None;
+            tokio::time::sleep(REDIAL_DELAY).await;
         }
         client
     }
 
     /// On a busy machine a look takes longer than `patience`. The next call then waits for the same look, or none would ever end in time.
-    async fn way(&mut self, patience: Duration) -> Result<Way> {
-        if let Some(way) = &self.way {
+    async fn resolve_endpoint(&mut self, patience: Duration) -> Result<MemberEndpoint> {
+        if let Some(way) = &self.endpoint {
             return Ok(way.clone());
         }
         let looking = self
-            .looking
-            .get_or_insert_with(|| spawn_endpoint_lookup(&self.prefix, &self.host, self.certificate));
+            .pending_lookup
+            .get_or_insert_with(|| spawn_endpoint_lookup(&self.lab_prefix, &self.host, self.certificate_name));
         let found = timeout(patience, looking).await.context("the look goes on")?;
-        self.looking = None;
-        Ok(self.way.insert(found??).clone())
+        self.pending_lookup = None;
+        Ok(self.endpoint.insert(found??).clone())
     }
 }
 
 /// The look takes processes of their own, and a thread where it may take its time.
-fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<Way>> {
+fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<MemberEndpoint>> {
     let (prefix, host) = (prefix.to_owned(), host.to_owned());
     tokio::task::spawn_blocking(move || {
         let lab = Lab::attach(&prefix)?;
@@ -179,8 +179,8 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
             ),
         ] {
             if has(folder) {
-                let tls = client_in(&lab, &host, (folder, authority), name)?;
-                return Ok(Way { address, tls });
+                let tls = tls_from_host_dir(&lab, &host, (folder, authority), name)?;
+                return Ok(MemberEndpoint { address, tls });
             }
         }
         let script = format!(
@@ -192,29 +192,34 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
         let tls = match files.split("\n=\n").collect::<Vec<_>>()[..] {
             [name, authority, certificate, key] => {
                 let name = ServerName::try_from(format!("{}.main.etcd.internal", name.trim_matches(['"', '\n', ' '])))?;
-                Some((name, Arc::new(configuration(authority, certificate, key)?)))
+                Some((name, Arc::new(tls_config(authority, certificate, key)?)))
             }
             _ => None,
         };
-        Ok(Way { address, tls })
+        Ok(MemberEndpoint { address, tls })
     })
 }
 
 /// The client whose certificate is in this folder, with the name of its authority's file.
-fn client_in(lab: &Lab, host: &str, (folder, authority): (&str, &str), name: String) -> Result<Option<Tls>> {
+fn tls_from_host_dir(
+    lab: &Lab,
+    host: &str,
+    (folder, authority): (&str, &str),
+    name: String,
+) -> Result<Option<TlsSettings>> {
     let script =
         format!("cd {folder}; cat {authority}.crt; echo; echo =; cat client.crt; echo; echo =; cat client.key");
     let files = lab.exec(host, &script)?;
     match files.stdout.split("\n=\n").collect::<Vec<_>>()[..] {
         [authority, certificate, key] if files.success() => {
             let name = ServerName::try_from(name)?;
-            Ok(Some((name, Arc::new(configuration(authority, certificate, key)?))))
+            Ok(Some((name, Arc::new(tls_config(authority, certificate, key)?))))
         }
         _ => Ok(None),
     }
 }
 
-fn configuration(authority: &str, certificate: &str, key: &str) -> Result<rustls::ClientConfig> {
+fn tls_config(authority: &str, certificate: &str, key: &str) -> Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(authority.as_bytes()) {
         roots.add(root?)?;
@@ -229,13 +234,13 @@ fn configuration(authority: &str, certificate: &str, key: &str) -> Result<rustls
     Ok(configuration)
 }
 
-async fn dial(way: Way) -> Result<Channel> {
+async fn dial(way: MemberEndpoint) -> Result<Channel> {
     let connector = tower::service_fn(move |_: Uri| {
         let way = way.clone();
         async move {
             let stream = TcpStream::connect(&way.address).await?;
             stream.set_nodelay(true)?;
-            let stream: Box<dyn Both> = match way.tls {
+            let stream: Box<dyn AsyncStream> = match way.tls {
                 None => Box::new(stream),
                 Some((name, configuration)) => Box::new(TlsConnector::from(configuration).connect(name, stream).await?),
             };
@@ -250,5 +255,5 @@ async fn dial(way: Way) -> Result<Channel> {
         .context("no connection")
 }
 
-trait Both: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
-impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Both for T {}
+trait AsyncStream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> AsyncStream for T {}

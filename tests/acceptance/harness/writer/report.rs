@@ -8,129 +8,140 @@ use anyhow::{Result, ensure};
 
 /// A write that a member acknowledged.
 #[derive(Clone, Debug)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedWrite {
     /// Its number.
-    pub number: u64,
+    pub key_number: u64,
     /// The host of the member that acknowledged it.
     pub host: String,
     /// When, from the writer's start.
-    pub at: Duration,
+    pub since_start: Duration,
 }
 
 /// The longest time without an acknowledged write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pause {
     /// When it began, from the writer's start.
-    pub from: Duration,
+    pub began_at: Duration,
     /// How long it was.
     pub length: Duration,
 }
 
 /// The writes through one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Through {
+pub(crate) struct MemberWrites {
     /// How many writes it acknowledged.
-    pub acknowledged: usize,
+    pub acknowledged_count: usize,
     /// The longest time between two of them.
     pub longest_pause: Pause,
 }
 
 /// The summary of a writer's run.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct WriteReport {
     /// How many writes were acknowledged.
-    pub acknowledged: usize,
+    pub acknowledged_count: usize,
     /// Acknowledged and not read back, by the host of the member that does not have them.
-    pub lost: BTreeMap<String, Vec<u64>>,
+    pub lost_by_host: BTreeMap<String, Vec<u64>>,
     /// The longest time in which no member acknowledged a write: the cluster's own pause. The time to the writer's end counts.
     pub longest_pause: Pause,
     /// The same for each member alone, by its host; up to its last acknowledged write.
-    pub through: BTreeMap<String, Through>,
+    pub writes_by_host: BTreeMap<String, MemberWrites>,
     /// Members through which nothing could be read back, and why.
-    pub unread: BTreeMap<String, String>,
+    pub read_errors_by_host: BTreeMap<String, String>,
     /// From the writer's start to its end.
-    pub lasted: Duration,
+    pub duration: Duration,
 }
 
 /// Puts it together.
-pub(super) fn report(
-    mut writes: Vec<Acknowledged>,
-    lasted: Duration,
+pub(super) fn build_report(
+    mut writes: Vec<AcknowledgedWrite>,
+    duration: Duration,
     read: BTreeMap<String, Result<BTreeSet<u64>>>,
-) -> Result<Written> {
-    writes.sort_by_key(|one| one.at);
-    let numbers: BTreeSet<u64> = writes.iter().map(|one| one.number).collect();
-    let (mut lost, mut unread) = (BTreeMap::new(), BTreeMap::new());
+) -> Result<WriteReport> {
+    writes.sort_by_key(|one| one.since_start);
+    let numbers: BTreeSet<u64> = writes.iter().map(|one| one.key_number).collect();
+    let (mut lost_by_host, mut read_errors_by_host) = (BTreeMap::new(), BTreeMap::new());
     let members = read.len();
     for (host, read) in read {
         match read {
             Ok(there) => {
                 let missing: Vec<u64> = numbers.difference(&there).copied().collect();
                 if !missing.is_empty() {
-                    lost.insert(host, missing);
+                    lost_by_host.insert(host, missing);
                 }
             }
             Err(error) => {
-                unread.insert(host, format!("{error:#}"));
+                read_errors_by_host.insert(host, format!("{error:#}"));
             }
         }
     }
-    ensure!(unread.len() < members, "nothing could be read back: {unread:?}");
-    let times: Vec<Duration> = writes.iter().map(|one| one.at).chain([lasted]).collect();
+    ensure!(
+        read_errors_by_host.len() < members,
+        "nothing could be read back: {read_errors_by_host:?}"
+    );
+    let times: Vec<Duration> = writes.iter().map(|one| one.since_start).chain([duration]).collect();
     let mut by_host: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for one in &writes {
-        by_host.entry(one.host.clone()).or_default().push(one.at);
+        by_host.entry(one.host.clone()).or_default().push(one.since_start);
     }
     let through = by_host.into_iter().map(|(host, times)| {
-        let through = Through {
-            acknowledged: times.len(),
-            longest_pause: longest(&times),
+        let through = MemberWrites {
+            acknowledged_count: times.len(),
+            longest_pause: longest_pause(&times),
         };
         (host, through)
     });
-    Ok(Written {
-        acknowledged: writes.len(),
-        lost,
-        longest_pause: longest(&times),
-        through: through.collect(),
-        unread,
-        lasted,
+    Ok(WriteReport {
+        acknowledged_count: writes.len(),
+        lost_by_host,
+        longest_pause: longest_pause(&times),
+        writes_by_host: through.collect(),
+        read_errors_by_host,
+        duration,
     })
 }
 
-fn longest(times: &[Duration]) -> Pause {
+fn longest_pause(times: &[Duration]) -> Pause {
     let pauses = times.windows(2).map(|pair| Pause {
-        from: pair[0],
+        began_at: pair[0],
         length: pair[1].saturating_sub(pair[0]),
     });
     pauses.max_by_key(|pause| pause.length).unwrap_or_default()
 }
 
-impl Written {
+impl WriteReport {
     /// An error when an acknowledged write was not read back, or nothing was written, or a member could not be read from.
-    pub(crate) fn nothing_lost(&self) -> Result<()> {
-        ensure!(self.acknowledged > 0, "nothing was written");
-        ensure!(self.lost.is_empty(), "acknowledged, and not there: {:?}", self.lost);
-        ensure!(self.unread.is_empty(), "not read back: {:?}", self.unread);
+    pub(crate) fn assert_nothing_lost(&self) -> Result<()> {
+        ensure!(self.acknowledged_count > 0, "nothing was written");
+        ensure!(
+            self.lost_by_host.is_empty(),
+            "acknowledged, and not there: {:?}",
+            self.lost_by_host
+        );
+        ensure!(
+            self.read_errors_by_host.is_empty(),
+            "not read back: {:?}",
+            self.read_errors_by_host
+        );
         Ok(())
     }
 }
 
-impl fmt::Display for Written {
+impl fmt::Display for WriteReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lost: BTreeSet<&u64> = self.lost.values().flatten().collect();
+        let lost: BTreeSet<&u64> = self.lost_by_host.values().flatten().collect();
         write!(
             f,
             "{} writes acknowledged in {:.1?}, {} lost; longest pause {:?} ms (at {:.1?})",
-            self.acknowledged,
-            self.lasted,
+            self.acknowledged_count,
+            self.duration,
             lost.len(),
             self.longest_pause.length.as_millis(),
-            self.longest_pause.from
+            self.longest_pause.began_at
         )?;
-        for (host, through) in &self.through {
+        for (host, through) in &self.writes_by_host {
             let pause = through.longest_pause.length.as_millis();
-            write!(f, "; through {host}: {} writes, {pause} ms", through.acknowledged)?;
+            write!(f, "; through {host}: {} writes, {pause} ms", through.acknowledged_count)?;
         }
         Ok(())
     }
@@ -138,19 +149,22 @@ impl fmt::Display for Written {
 
 #[test]
 fn pauses_and_losses_are_reported() {
-    let at = |number, host: &str, millis| Acknowledged {
-        number,
+    let at = |key_number, host: &str, millis| AcknowledgedWrite {
+        key_number,
         host: host.into(),
-        at: Duration::from_millis(millis),
+        since_start: Duration::from_millis(millis),
     };
     let writes = vec![at(1, "a", 10), at(2, "b", 20), at(3, "a", 300), at(4, "b", 310)];
     let read = BTreeMap::from([
         ("a".to_owned(), Ok(BTreeSet::from([1, 2, 3, 4]))),
         ("b".to_owned(), Ok(BTreeSet::from([1, 2, 4]))),
     ]);
-    let written = report(writes, Duration::from_millis(400), read).expect("read back");
+    let written = build_report(writes, Duration::from_millis(400), read).expect("read back");
     assert_eq!(written.longest_pause.length, Duration::from_millis(280));
-    assert_eq!(written.through["b"].longest_pause.length, Duration::from_millis(290));
-    assert_eq!(written.lost, BTreeMap::from([("b".to_owned(), vec![3])]));
-    assert!(written.nothing_lost().is_err());
+    assert_eq!(
+        written.writes_by_host["b"].longest_pause.length,
+        Duration::from_millis(290)
+    );
+    assert_eq!(written.lost_by_host, BTreeMap::from([("b".to_owned(), vec![3])]));
+    assert!(written.assert_nothing_lost().is_err());
 }

@@ -1,32 +1,34 @@
 //! Other users of a server, who have nothing to do with etcd.
 
 use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+use etcd_lab::LabSpec;
 
-use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::diagnostic::ErrorDiagnostic;
-use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::one_cluster;
+use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::observe::assert_one_cluster;
 use crate::harness::terraform::Terraform;
-use crate::prefix;
+use crate::lab_prefix;
 
-const ETCD: &str = CHOSEN;
+const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// Every user may open /etc/hosts and /run, and so may hold a lock on them.
 #[test]
-fn a_lock_holds_no_apply_up() -> Result<()> {
-    let lab = Builder::standard(&prefix("attack-lock")).only(&["a1"]).up()?;
+fn another_users_file_lock_does_not_block_an_apply() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("attack-lock"))
+        .only_hosts(&["a1"])
+        .start()?;
     for locked in ["/etc/hosts", "/run"] {
         let hold = format!("systemd-run --quiet --uid=guest flock {locked} sleep infinity");
         lab.exec("a1", &hold)?.ok()?;
-        crate::harness::outside::eventually("it is locked", || {
+        crate::harness::observe::eventually("it is locked", || {
             Ok(!lab.exec("a1", &format!("flock -n {locked} true"))?.success())
         })?;
     }
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(&Configuration::new(&lab, &["a1"], ETCD)?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render())?;
     terraform.apply()?;
-    one_cluster(&lab, &["a1"])?;
+    assert_one_cluster(&lab, &["a1"])?;
     // The locks that are waited for are files of root's.
     let tries = "for lock in /run/terraform-provider-etcd.*; do setpriv --reuid=guest --clear-groups flock -n \"$lock\" true 2>&1 && echo got; done";
     let said = lab.exec("a1", tries)?.stdout;
@@ -36,23 +38,25 @@ fn a_lock_holds_no_apply_up() -> Result<()> {
 
 /// The error names the writable path before anything is changed, and its advice works.
 #[test]
-fn a_program_that_others_can_change_is_refused() -> Result<()> {
-    let lab = Builder::standard(&prefix("attack-host-path")).only(&["a1"]).up()?;
+fn a_binary_that_others_can_change_is_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("attack-host-path"))
+        .only_hosts(&["a1"])
+        .start()?;
     let folder = "/opt/unpacked/etcd";
     // As `tar` unpacks a release for root: with the owner that is in the archive.
     let unpack = format!(
-        "mkdir -p {folder} && cp /opt/etcd/{ETCD}/* {folder} && chmod 0755 /opt/unpacked {folder} {folder}/* && chown 528287 {folder} {folder}/*"
+        "mkdir -p {folder} && cp /opt/etcd/{ETCD_VERSION}/* {folder} && chmod 0755 /opt/unpacked {folder} {folder}/* && chown 528287 {folder} {folder}/*"
     );
     lab.exec("a1", &unpack)?.ok()?;
     let chosen = |path: &str| {
-        Configuration::new(&lab, &["a1"], ETCD)
-            .map(|all| all.member("binary", format!("{{ host_path = {} }}", quoted(path))))
+        Configuration::new(&lab, &["a1"], ETCD_VERSION)
+            .map(|all| all.with_member("binary", format!("{{ host_path = {} }}", hcl_string(path))))
     };
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(&chosen(folder)?.render())?;
+    terraform.write_config_and_init(&chosen(folder)?.render())?;
     let refused = |words: &[&str]| -> Result<()> {
         let complaints = terraform.apply_errors()?;
-        ErrorDiagnostic::expect(&complaints, "etcd_member.this[\"a1\"]", "binary", words)?;
+        ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_member.this[\"a1\"]", "binary", words)?;
         let there = lab.exec("a1", "ls -d /var/lib/etcd/main/member /etc/systemd/system/etcd-main.service 2>/dev/null; id etcd-main 2>/dev/null")?;
         ensure!(there.stdout.is_empty(), "{}", there.stdout);
         Ok(())
@@ -75,13 +79,13 @@ fn a_program_that_others_can_change_is_refused() -> Result<()> {
     // As the error says.
     lab.exec("a1", "chmod go-w /opt/unpacked")?.ok()?;
     terraform.apply()?;
-    one_cluster(&lab, &["a1"])?;
-    terraform.nothing_to_do()?;
+    assert_one_cluster(&lab, &["a1"])?;
+    terraform.assert_empty_plan()?;
     // Later it is drift, and nothing is done with it.
     lab.exec("a1", &format!("chmod o+w {folder}"))?.ok()?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(plan.contains("a user other than root can modify the binary"), "{plan}");
     lab.exec("a1", &format!("chmod o-w {folder}"))?.ok()?;
-    terraform.nothing_to_do()?;
+    terraform.assert_empty_plan()?;
     terraform.destroy().map(drop)
 }

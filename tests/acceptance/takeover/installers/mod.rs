@@ -7,55 +7,63 @@ mod user;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use etcd_lab::{Builder, HostSpec, Lab};
+use etcd_lab::{HostSpec, Lab, LabSpec};
 use serde_json::json;
 
-use crate::harness::codes::Coded;
-use crate::harness::outside::{etcd_configuration, on, started};
-use crate::prefix;
+use crate::harness::codes::CommandResult;
+use crate::harness::observe::{etcd_configuration, member_start_times, run_on};
+use crate::lab_prefix;
 use crate::usage::patroni;
 use layouts::{
-    AUTOBASE, DEBIAN, ETCDADM, HARD_WAY, HARD_WAY_WITH_TLS, KUBEASZ, KUBESPRAY, Layout, PIGSTY, install_package,
+    AUTOBASE, DEBIAN, ETCDADM, HARD_WAY, HARD_WAY_WITH_TLS, InstallerLayout, KUBEASZ, KUBESPRAY, PIGSTY,
+    install_debian_package,
 };
-use user::{CLIENT, User};
+use user::{AdoptingUser, CLIENT_HOST};
 
-pub(crate) const DROP_IN: &str = "/etc/systemd/system/etcd.service.d/adopted-by-main.conf";
-const ONE: [&str; 1] = ["a1"];
+pub(crate) const ADOPTION_DROP_IN: &str = "/etc/systemd/system/etcd.service.d/adopted-by-main.conf";
+const ONE_HOST: [&str; 1] = ["a1"];
 
 /// Does what another run of the installer does with its unit.
-pub(crate) fn old_unit_stays_off(lab: &Lab, host: &str) -> Result<()> {
+pub(crate) fn assert_old_unit_stays_off(lab: &Lab, host: &str) -> Result<()> {
     let script = "systemctl daemon-reload; systemctl enable etcd; systemctl restart etcd; systemctl show -p ActiveState,ConditionResult --value etcd";
-    let state = on(lab, host, script)?;
+    let state = run_on(lab, host, script)?;
     ensure!(state == "inactive\nno", "the old unit on {host}: {state}");
     Ok(())
 }
 
 fn lab_with_member_and_client(name: &str) -> Result<Lab> {
-    Builder::standard(&prefix(name)).only(&["a1", CLIENT]).up()
+    LabSpec::standard(&lab_prefix(name))
+        .only_hosts(&["a1", CLIENT_HOST])
+        .start()
 }
 
 /// Returns the plan that passed. `refused` has the codes of each plan before it.
-fn is_adopted(user: &mut User<'_>, hosts: &[&str], refused: &[&str], restarts: u32) -> Result<Coded> {
-    let plan = user.plan()?;
+fn check_adoption(
+    user: &mut AdoptingUser<'_>,
+    hosts: &[&str],
+    refused: &[&str],
+    restarts: u32,
+) -> Result<CommandResult> {
+    let plan = user.plan_until_accepted()?;
     ensure!(
-        user.refused == refused && user.restarts == restarts,
+        user.refusal_codes == refused && user.manual_restarts == restarts,
         "{:?}, {} restarts",
-        user.refused,
-        user.restarts
+        user.refusal_codes,
+        user.manual_restarts
     );
     user.adopt()?;
     for host in hosts {
-        old_unit_stays_off(user.lab, host)?;
+        assert_old_unit_stays_off(user.lab, host)?;
         // A second run of an installer resets its folders, and its reset deletes them.
-        on(
+        run_on(
             user.lab,
             host,
             "rm -rf /var/lib/etcd /data/etcd; install -d -m 700 -o etcd /var/lib/etcd; sync",
         )?;
-        user.lab.reset(host)?;
+        user.lab.power_cycle(host)?;
     }
-    user.client_works()?;
-    user.terraform.nothing_to_do()?;
+    user.assert_old_client_works()?;
+    user.terraform.assert_empty_plan()?;
     for host in hosts {
         ensure!(
             !user.lab.exec(host, "systemctl is-active etcd")?.success(),
@@ -65,32 +73,37 @@ fn is_adopted(user: &mut User<'_>, hosts: &[&str], refused: &[&str], restarts: u
     Ok(plan)
 }
 
-fn one_member_is_adopted(layout: &Layout, refused: &[&str], restarts: u32) -> Result<Coded> {
+fn check_single_member_adoption(layout: &InstallerLayout, refused: &[&str], restarts: u32) -> Result<CommandResult> {
     let lab = lab_with_member_and_client(layout.name)?;
-    is_adopted(&mut User::with(&lab, layout, &ONE)?, &ONE, refused, restarts)
+    check_adoption(
+        &mut AdoptingUser::with_installed_cluster(&lab, layout, &ONE_HOST)?,
+        &ONE_HOST,
+        refused,
+        restarts,
+    )
 }
 
 #[test]
 fn a_cluster_of_kubespray_is_adopted() -> Result<()> {
-    let plan = one_member_is_adopted(&KUBESPRAY, &["adoption-options-lost"], 0)?;
-    plan.warned("adoption-options-dropped", &["experimental-initial-corrupt-check"])
+    let plan = check_single_member_adoption(&KUBESPRAY, &["adoption-options-lost"], 0)?;
+    plan.expect_warning("adoption-options-dropped", &["experimental-initial-corrupt-check"])
         .map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_autobase_is_adopted() -> Result<()> {
-    one_member_is_adopted(&AUTOBASE, &["adoption-folder-unfit adoption-options-lost"], 0).map(drop)
+    check_single_member_adoption(&AUTOBASE, &["adoption-folder-unfit adoption-options-lost"], 0).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_pigsty_is_adopted() -> Result<()> {
     let lab = lab_with_member_and_client("pigsty")?;
-    let mut user = User::with(&lab, &PIGSTY, &ONE)?;
+    let mut user = AdoptingUser::with_installed_cluster(&lab, &PIGSTY, &ONE_HOST)?;
     user.turn_access_control_on()?;
     let refused = ["adoption-access-control", "adoption-folder-unfit adoption-options-lost"];
-    is_adopted(&mut user, &ONE, &refused, 1)?.warned("adoption-options-dropped", &["debug"])?;
+    check_adoption(&mut user, &ONE_HOST, &refused, 1)?.expect_warning("adoption-options-dropped", &["debug"])?;
     let options = etcd_configuration(&lab, "a1")?.0;
     ensure!(options.contains("quota-backend-bytes: 8589934592"), "{options}");
     Ok(())
@@ -99,22 +112,22 @@ fn a_cluster_of_pigsty_is_adopted() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_kubeasz_is_adopted() -> Result<()> {
-    one_member_is_adopted(&KUBEASZ, &["adoption-plain-client-url", "adoption-options-lost"], 1).map(drop)
+    check_single_member_adoption(&KUBEASZ, &["adoption-plain-client-url", "adoption-options-lost"], 1).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_etcdadm_is_adopted() -> Result<()> {
-    one_member_is_adopted(&ETCDADM, &[], 0).map(drop)
+    check_single_member_adoption(&ETCDADM, &[], 0).map(drop)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn clusters_of_the_hard_way_are_adopted() -> Result<()> {
-    one_member_is_adopted(&HARD_WAY_WITH_TLS, &[], 0)?;
-    one_member_is_adopted(&HARD_WAY, &["adoption-opens-peer-port"], 0)?
-        .warned("adoption-opens-ports", &["10.0.0.11:2380 and 10.0.0.11:2379"])?
-        .warned("advertised-kind-changes", &["http://127.0.0.1:2379"])
+    check_single_member_adoption(&HARD_WAY_WITH_TLS, &[], 0)?;
+    check_single_member_adoption(&HARD_WAY, &["adoption-opens-peer-port"], 0)?
+        .expect_warning("adoption-opens-ports", &["10.0.0.11:2380 and 10.0.0.11:2379"])?
+        .expect_warning("advertised-kind-changes", &["http://127.0.0.1:2379"])
         .map(drop)
 }
 
@@ -123,139 +136,156 @@ fn clusters_of_the_hard_way_are_adopted() -> Result<()> {
 fn debians_package_is_adopted_under_patroni_and_purged() -> Result<()> {
     let hosts = ["a1", "a3", "a4"];
     let host = |name: &str, last: u8| HostSpec::new(name, "A", [10, 0, 0, last]).one_to_one([203, 0, 113, last]);
-    let lab = Builder::standard(&prefix("debian")).only(&["a1", CLIENT]);
-    let lab = lab.host(host("a3", 13)).host(host("a4", 14)).up()?;
-    let mut user = User::with(&lab, &DEBIAN, &hosts)?;
+    let lab = LabSpec::standard(&lab_prefix("debian")).only_hosts(&["a1", CLIENT_HOST]);
+    let lab = lab.with_host(host("a3", 13)).with_host(host("a4", 14)).start()?;
+    let mut user = AdoptingUser::with_installed_cluster(&lab, &DEBIAN, &hosts)?;
     let of_release = user
         .configuration
         .member
         .insert("binary".to_owned(), "{ host_path = \"/usr/bin\" }".to_owned());
-    user.plan()?.warned("binary-of-package", &["`binary`"])?;
-    ensure!(user.refused == ["adoption-opens-peer-port"], "{:?}", user.refused);
+    user.plan_until_accepted()?
+        .expect_warning("binary-of-package", &["`binary`"])?;
+    ensure!(
+        user.refusal_codes == ["adoption-opens-peer-port"],
+        "{:?}",
+        user.refusal_codes
+    );
 
-    crate::harness::unpacked::install(&lab, CLIENT, "patroni")?;
-    patroni::run(
+    crate::harness::unpacked_packages::install_package(&lab, CLIENT_HOST, "patroni")?;
+    patroni::start_patroni(
         &lab,
-        CLIENT,
+        CLIENT_HOST,
         &json!({ "hosts": "10.0.0.11:2379,10.0.0.13:2379,10.0.0.14:2379" }),
     )?;
-    patroni::until(&lab, CLIENT, "select pg_is_in_recovery()", "f")?;
-    patroni::sql(&lab, CLIENT, "create table written (number int)")?;
+    patroni::wait_for_sql_result(&lab, CLIENT_HOST, "select pg_is_in_recovery()", "f")?;
+    patroni::sql(&lab, CLIENT_HOST, "create table written (number int)")?;
     user.write_with_imports()?;
-    patroni::writes_during_apply(&lab, &user.terraform, CLIENT)?;
+    patroni::writes_during_apply(&lab, &user.terraform, CLIENT_HOST)?;
     let adopted = Instant::now();
-    let is_writable = || patroni::sql(&lab, CLIENT, "insert into written values (1)").map(drop);
+    let is_writable = || patroni::sql(&lab, CLIENT_HOST, "insert into written values (1)").map(drop);
 
-    let before = started(&lab, &hosts)?;
+    let before = member_start_times(&lab, &hosts)?;
     for host in hosts {
-        old_unit_stays_off(&lab, host)?;
-        install_package(&lab, host)?;
+        assert_old_unit_stays_off(&lab, host)?;
+        install_debian_package(&lab, host)?;
     }
     // The time is the subject here: Patroni demotes its primary some time after it has lost etcd.
     while adopted.elapsed() < Duration::from_secs(120) {
         is_writable()?;
         std::thread::sleep(Duration::from_secs(1));
     }
-    ensure!(started(&lab, &hosts)? == before, "the package restarted a member");
+    ensure!(
+        member_start_times(&lab, &hosts)? == before,
+        "the package restarted a member"
+    );
 
     user.terraform
-        .coded("plan", &[])?
-        .warned("binary-of-package", &["a copy that no package owns"])?;
+        .run_with_codes("plan", &[])?
+        .expect_warning("binary-of-package", &["a copy that no package owns"])?;
     user.configuration
         .member
         .extend(of_release.map(|binary| ("binary".to_owned(), binary)));
     user.terraform.converge(&user.configuration.render())?;
     let replaced = user
         .terraform
-        .coded("apply", &["-replace=etcd_member.this[\"a3\"]"])?
-        .ok()?;
+        .run_with_codes("apply", &["-replace=etcd_member.this[\"a3\"]"])?
+        .expect_success()?;
     ensure!(
-        !replaced.warnings.contains("binary-of-package") && !replaced.warnings.contains("data-of-other-installation"),
+        !replaced.warning_codes.contains("binary-of-package")
+            && !replaced.warning_codes.contains("data-of-other-installation"),
         "{replaced}"
     );
     is_writable()?;
     for host in hosts {
-        lab.reset(host)?;
-        user.client_works()?;
+        lab.power_cycle(host)?;
+        user.assert_old_client_works()?;
         ensure!(
             !lab.exec(host, "systemctl is-active etcd")?.success(),
             "the old unit runs on {host}"
         );
-        on(&lab, host, "dpkg --purge etcd-server && test ! -e /var/lib/etcd")?;
+        run_on(&lab, host, "dpkg --purge etcd-server && test ! -e /var/lib/etcd")?;
     }
-    user.client_works()?;
-    user.terraform.nothing_to_do()
+    user.assert_old_client_works()?;
+    user.terraform.assert_empty_plan()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_plan_sees_what_the_import_could_not() -> Result<()> {
+fn the_plan_finds_problems_that_the_import_could_not() -> Result<()> {
     let lab = lab_with_member_and_client("before-hand-over")?;
-    on(&lab, "a1", "mkdir -p /data /srv/disk && mount --bind /srv/disk /data")?;
-    let mut user = User::with(&lab, &PIGSTY, &ONE)?;
-    user.plan()?;
+    run_on(&lab, "a1", "mkdir -p /data /srv/disk && mount --bind /srv/disk /data")?;
+    let mut user = AdoptingUser::with_installed_cluster(&lab, &PIGSTY, &ONE_HOST)?;
+    user.plan_until_accepted()?;
     let (usual, terraform) = (user.configuration.clone(), &user.terraform);
-    let import = |name: &str| terraform.coded("apply", &[&format!("-target={name}")])?.ok();
-    let plan_with = |name: &str, value: &str| {
-        let text = std::fs::read_to_string(terraform.work().join("main.tf"))?;
-        let imports = text.split_once("locals {").map_or("", |(_, imports)| imports);
-        terraform.write(
-            "main.tf",
-            &format!("{}locals {{{imports}", usual.clone().member(name, value).render()),
-        )?;
-        terraform.coded("plan", &[])
+    let import = |name: &str| {
+        terraform
+            .run_with_codes("apply", &[&format!("-target={name}")])?
+            .expect_success()
     };
-    plan_with("config", "{ quota-backend-bytes = 4096 }")?.refused("quota-below-size", &["quota-backend-bytes"])?;
-    plan_with("config", "{}")?.warned("adoption-options-left-out", &["auto-compaction-mode"])?;
-    plan_with("data_dir", "\"/var/lib/other-disk\"")?.refused("adoption-data-unplaced", &["Leave `data_dir` out"])?;
-    plan_with("data_dir", "\"/data/etcd\"")?.warned("data-of-other-installation", &["Leave `data_dir` out"])?;
+    let plan_with = |name: &str, value: &str| {
+        let text = std::fs::read_to_string(terraform.work_dir().join("main.tf"))?;
+        let imports = text.split_once("locals {").map_or("", |(_, imports)| imports);
+        terraform.write_file(
+            "main.tf",
+            &format!("{}locals {{{imports}", usual.clone().with_member(name, value).render()),
+        )?;
+        terraform.run_with_codes("plan", &[])
+    };
+    plan_with("config", "{ quota-backend-bytes = 4096 }")?
+        .expect_refusal("quota-below-size", &["quota-backend-bytes"])?;
+    plan_with("config", "{}")?.expect_warning("adoption-options-left-out", &["auto-compaction-mode"])?;
+    plan_with("data_dir", "\"/var/lib/other-disk\"")?
+        .expect_refusal("adoption-data-unplaced", &["Leave `data_dir` out"])?;
+    plan_with("data_dir", "\"/data/etcd\"")?.expect_warning("data-of-other-installation", &["Leave `data_dir` out"])?;
 
     // The data is not found while its owner is wrong. That is no lost cluster.
     user.write_with_imports()?;
     import("etcd_cluster.main")?;
-    on(&lab, "a1", "chown root:root /data/etcd/member")?;
-    let plan = terraform.coded("plan", &["-target=etcd_cluster.main"])?.ok()?;
+    run_on(&lab, "a1", "chown root:root /data/etcd/member")?;
+    let plan = terraform
+        .run_with_codes("plan", &["-target=etcd_cluster.main"])?
+        .expect_success()?;
     ensure!(
-        !plan.text().contains("-replace") && !plan.warnings.contains("cluster-lost"),
+        !plan.flat_text().contains("-replace") && !plan.warning_codes.contains("cluster-lost"),
         "{plan}"
     );
     // etcd purges old files every 30 s, and exits if it can't read their directory.
-    on(
+    run_on(
         &lab,
         "a1",
         "chown etcd:etcd /data/etcd/member && systemctl restart etcd",
     )?;
 
     // The data stays on its disk, and a binary that is not there yet is brought.
-    let upload = etcd_lab::cache_folder().join("etcd").join(PIGSTY.version);
-    user.configuration = usual.member("binary", format!("{{ upload = \"{}\" }}", upload.display()));
+    let upload = etcd_lab::cache_dir().join("etcd").join(PIGSTY.version);
+    user.configuration = usual.with_member("binary", format!("{{ upload = \"{}\" }}", upload.display()));
     user.adopt()?;
     ensure!(user.terraform.attributes("etcd_member.this[\"a1\"]")?["data_dir"] == "/data/etcd-members/main");
     user.terraform.destroy()?;
-    old_unit_stays_off(&lab, "a1")
+    assert_old_unit_stays_off(&lab, "a1")
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
     let lab = lab_with_member_and_client("by-hand")?;
-    let mut user = User::with(&lab, &ETCDADM, &ONE)?;
+    let mut user = AdoptingUser::with_installed_cluster(&lab, &ETCDADM, &ONE_HOST)?;
     let settings = "[Service]\nDynamicUser=yes\nUser=dynamic\nStateDirectory=etcd\nWorkingDirectory=/etc/etcd/pki\nExecStopPost=/bin/true\n\
         Environment=GOMEMLIMIT=1GiB\n[Unit]\nRequires=dbus.socket\nOnFailure=alarm.service\n";
-    on(
+    run_on(
         &lab,
         "a1",
         "systemctl stop etcd; mkdir /etc/systemd/system/etcd.service.d",
     )?;
     lab.write_file("a1", "/etc/systemd/system/etcd.service.d/own.conf", settings.as_bytes())?;
     let edit = "s,=/etc/etcd/pki/,=,; /LISTEN_CLIENT/s,$,\\,https://127.0.1.1:4001,";
-    on(
+    run_on(
         &lab,
         "a1",
         &format!("sed -i '{edit}' /etc/etcd/etcd.env; systemctl daemon-reload; systemctl start etcd"),
     )?;
-    user.plan()?
-        .warned(
+    user.plan_until_accepted()?
+        .expect_warning(
             "adoption-first-steps",
             &[
                 "ExecStopPost",
@@ -266,7 +296,7 @@ fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
                 "to /var/lib/etcd-members/main",
             ],
         )?
-        .warned("adoption-closes-listeners", &["for clients on 127.0.1.1:4001."])?;
+        .expect_warning("adoption-closes-listeners", &["for clients on 127.0.1.1:4001."])?;
     user.adopt()?;
-    user.terraform.nothing_to_do()
+    user.terraform.assert_empty_plan()
 }

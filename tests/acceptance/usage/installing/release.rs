@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::harness::terraform::PROVIDER;
-use crate::harness::user::output;
+use crate::harness::terraform::PROVIDER_BINARY;
+use crate::harness::user::stdout_of;
 
 /// The platforms of a release that the tests make. The program of this machine's is real, the others are a line of text.
 const PLATFORMS: [&str; 5] = [
@@ -21,10 +21,10 @@ const PLATFORMS: [&str; 5] = [
 ];
 /// The version that is released.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
-const NAME: &str = "terraform-provider-etcd";
+const PROVIDER_NAME: &str = "terraform-provider-etcd";
 
 /// This machine, as releases name it.
-pub(super) fn here() -> &'static str {
+pub(super) fn local_platform() -> &'static str {
     match std::env::consts::ARCH {
         "aarch64" => "linux_arm64",
         _ => "linux_amd64",
@@ -41,7 +41,7 @@ impl Signer {
     /// A new key.
     pub(super) fn new(home: PathBuf) -> Result<Self> {
         fs::create_dir_all(&home)?;
-        output(Command::new("chmod").arg("700").arg(&home))?;
+        stdout_of(Command::new("chmod").arg("700").arg(&home))?;
         let mut signer = Self {
             home,
             fingerprint: String::new(),
@@ -68,7 +68,7 @@ impl Signer {
     }
 
     fn gpg(&self, arguments: &[&str]) -> Result<String> {
-        output(
+        stdout_of(
             Command::new("gpg")
                 .arg("--homedir")
                 .arg(&self.home)
@@ -95,14 +95,17 @@ impl Drop for Signer {
 }
 
 /// Makes a release of the provider that the tests were built with. `RELEASE` names one that is there, which is signed by this key then.
-pub(super) fn make(out: &Path, signer: &Signer) -> Result<()> {
+pub(super) fn build_release(out: &Path, signer: &Signer) -> Result<()> {
     if let Some(release) = std::env::var_os("RELEASE") {
         fs::create_dir_all(out)?;
         for file in fs::read_dir(release)? {
             let file = file?;
             fs::copy(file.path(), out.join(file.file_name()))?;
         }
-        let sums = out.join(format!("{NAME}_{VERSION}_SHA256SUMS")).display().to_string();
+        let sums = out
+            .join(format!("{PROVIDER_NAME}_{VERSION}_SHA256SUMS"))
+            .display()
+            .to_string();
         return signer
             .gpg(&["--output", &format!("{sums}.sig"), "--detach-sign", &sums])
             .map(drop);
@@ -115,11 +118,11 @@ pub(super) fn make(out: &Path, signer: &Signer) -> Result<()> {
         )?;
     }
     // Of its 100 MB most is for debuggers.
-    output(
+    stdout_of(
         Command::new("strip")
             .arg("-o")
-            .arg(programs.path().join(here()))
-            .arg(PROVIDER),
+            .arg(programs.path().join(local_platform()))
+            .arg(PROVIDER_BINARY),
     )?;
     let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".release/build"));
     build.arg("--targets").arg(PLATFORMS.join(","));
@@ -127,15 +130,17 @@ pub(super) fn make(out: &Path, signer: &Signer) -> Result<()> {
     build
         .env("GNUPGHOME", &signer.home)
         .env("GPG_FINGERPRINT", &signer.fingerprint);
-    output(&mut build).map(drop)
+    stdout_of(&mut build).map(drop)
 }
 
 /// The sums of a release's archives by their platforms.
-pub(super) fn archives(release: &Path) -> Result<BTreeMap<String, String>> {
-    let text = fs::read_to_string(release.join(format!("{NAME}_{VERSION}_SHA256SUMS")))?;
+pub(super) fn archive_checksums(release: &Path) -> Result<BTreeMap<String, String>> {
+    let text = fs::read_to_string(release.join(format!("{PROVIDER_NAME}_{VERSION}_SHA256SUMS")))?;
     let lines = text.lines().filter_map(|line| {
         let (sum, file) = line.split_once("  ")?;
-        let platform = file.strip_prefix(&format!("{NAME}_{VERSION}_"))?.strip_suffix(".zip")?;
+        let platform = file
+            .strip_prefix(&format!("{PROVIDER_NAME}_{VERSION}_"))?
+            .strip_suffix(".zip")?;
         Some((platform.to_owned(), sum.to_owned()))
     });
     Ok(lines.collect())
@@ -144,20 +149,20 @@ pub(super) fn archives(release: &Path) -> Result<BTreeMap<String, String>> {
 /// Writes what a registry answers about the release in `root/files`, as files below `root/v1/providers`. `url` is where `root` is served.
 pub(super) fn publish(root: &Path, url: &str, signer: &Signer) -> Result<()> {
     let files = root.join("files");
-    let manifest = fs::read_to_string(files.join(format!("{NAME}_{VERSION}_manifest.json")))?;
+    let manifest = fs::read_to_string(files.join(format!("{PROVIDER_NAME}_{VERSION}_manifest.json")))?;
     let protocols = serde_json::from_str::<Value>(&manifest)?["metadata"]["protocol_versions"].take();
     let key = signer.public_key()?;
     let provider = root.join("v1/providers/crossnet/etcd");
     let mut platforms = Vec::new();
-    for (platform, sum) in archives(&files)? {
+    for (platform, sum) in archive_checksums(&files)? {
         let (os, arch) = platform.split_once('_').context("a platform without architecture")?;
         platforms.push(json!({"os": os, "arch": arch}));
-        let of = |end: &str| format!("{url}files/{NAME}_{VERSION}_{end}");
+        let of = |end: &str| format!("{url}files/{PROVIDER_NAME}_{VERSION}_{end}");
         let package = json!({
             "protocols": protocols,
             "os": os,
             "arch": arch,
-            "filename": format!("{NAME}_{VERSION}_{platform}.zip"),
+            "filename": format!("{PROVIDER_NAME}_{VERSION}_{platform}.zip"),
             "download_url": of(&format!("{platform}.zip")),
             "shasum": sum,
             "shasums_url": of("SHA256SUMS"),

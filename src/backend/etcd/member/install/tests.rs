@@ -18,7 +18,7 @@ struct UserOwnedDataDir {
 
 impl UserOwnedDataDir {
     fn new() -> Option<Self> {
-        if !etcd_lab::needs::root() {
+        if !etcd_lab::needs::root_privileges() {
             return None;
         }
         let temp_dir = tempfile::tempdir().expect("a folder");

@@ -1,0 +1,134 @@
+//! A machine of a running cluster shows another host key. Each test does what the error says, word by word.
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Lab, LabSpec};
+
+use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::fixture::ETCD_VERSION;
+use crate::harness::observe::{assert_one_cluster, run_etcdctl};
+use crate::harness::reinstall::{HostKey, reinstall};
+use crate::harness::terraform::Terraform;
+use crate::lab_prefix;
+
+const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+
+/// The indented lines of the error about a changed key.
+struct HostKeyAdvice(Vec<String>);
+
+impl HostKeyAdvice {
+    fn from_failed_apply(terraform: &Terraform) -> Result<Self> {
+        let complaints = terraform.apply_errors()?;
+        let error = complaints.iter().find(|one| one.text.contains("HOST KEY HAS CHANGED"));
+        let error = error.with_context(|| format!("no error about a host key: {complaints:#?}"))?;
+        eprintln!("{}", error.text);
+        let lines = error.text.lines().filter_map(|line| line.strip_prefix("  "));
+        Ok(Self(lines.map(str::to_owned).collect()))
+    }
+
+    /// The value of the attribute to write.
+    fn host_key(&self) -> Result<&str> {
+        let found = self.0.iter().find_map(|line| line.strip_prefix("host_key = "));
+        found.with_context(|| format!("no attribute in {:#?}", self.0))
+    }
+
+    /// Runs its commands, with the addresses of these servers.
+    fn run_commands(&self, terraform: &Terraform, servers: &[&str]) -> Result<()> {
+        let starts = ["ssh-keygen ", "printf ", "terraform ", "ETCD_"];
+        let is_command = |line: &&String| starts.iter().any(|start| line.starts_with(start));
+        let mut commands: Vec<&str> = Vec::new();
+        for line in self.0.iter().filter(is_command) {
+            // An error about several servers repeats them.
+            if !commands.contains(&line.as_str()) {
+                commands.push(line);
+            }
+        }
+        ensure!(!commands.is_empty(), "no command in {:#?}", self.0);
+        let replace = servers.iter().map(|name| format!("-replace='etcd_server.{name}'"));
+        let replace = replace.collect::<Vec<_>>().join(" ");
+        let commands = commands.join("\n").replace("-replace='ADDRESS'", &replace);
+        let script = format!("export TF_CLI_ARGS_apply='-auto-approve -no-color'\n{commands}");
+        terraform.run_shell(&script)?.ok().map(drop)
+    }
+}
+
+fn bootstrap_with_test_key<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<Terraform<'a>> {
+    let terraform = Terraform::new(lab, "1.11")?;
+    terraform.write_config_and_init(&configuration.render())?;
+    terraform.apply()?;
+    run_etcdctl(lab, "a1", "put kept yes")?;
+    Ok(terraform)
+}
+
+fn assert_cluster_recovered(lab: &Lab, terraform: &Terraform) -> Result<()> {
+    assert_one_cluster(lab, &THREE_HOSTS)?;
+    assert_eq!(run_etcdctl(lab, "c1", "get kept --print-value-only")?.trim(), "yes");
+    terraform.assert_empty_plan()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advice_on_a_key_in_the_state_or_in_known_hosts_works() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("key-state"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let terraform = bootstrap_with_test_key(&lab, &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?)?;
+    reinstall(&lab, "c1", HostKey::New)?;
+    HostKeyAdvice::from_failed_apply(&terraform)?.run_commands(&terraform, &["c1"])?;
+    assert_cluster_recovered(&lab, &terraform).context("pinned in the state")?;
+
+    // The user replaces the server first, so that known_hosts decides.
+    reinstall(&lab, "c1", HostKey::New)?;
+    let replacing = terraform.run_with_codes("apply", &["-replace=etcd_server.c1"])?;
+    replacing.expect_refusal("host-key-changed", &["ssh-keygen -R"])?;
+    HostKeyAdvice::from_failed_apply(&terraform)?.run_commands(&terraform, &[])?;
+    terraform.apply()?;
+    assert_cluster_recovered(&lab, &terraform).context("in known_hosts")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advice_on_the_attribute_host_key_works() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("key-given"))
+        .only_hosts(&THREE_HOSTS)
+        .start()?;
+    let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
+    let terraform = bootstrap_with_test_key(&lab, &three)?;
+    for expected_by in ["the state", "the attribute"] {
+        reinstall(&lab, "c1", HostKey::New)?;
+        let ssh = format!(
+            "{{ host_key = {} }}",
+            HostKeyAdvice::from_failed_apply(&terraform)?.host_key()?
+        );
+        terraform.write_file("main.tf", &three.clone().with_server("c1", "ssh", ssh).render())?;
+        terraform.apply()?;
+        assert_cluster_recovered(&lab, &terraform).context(expected_by)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advice_on_the_key_of_a_bastion_works() -> Result<()> {
+    let hosts = ["a1", "b1", "b2", "c1"];
+    let lab = LabSpec::standard(&lab_prefix("key-bastion"))
+        .only_hosts(&hosts)
+        .start()?;
+    let door = lab.public_address("b2")?.context("b2 has a public address")?;
+    let bastion = |more: &str| format!("{{ host = {}{more} }}", hcl_string(&door.to_string()));
+    let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_ssh("bastion", bastion(""));
+    let terraform = bootstrap_with_test_key(&lab, &three)?;
+    reinstall(&lab, "b2", HostKey::New)?;
+    HostKeyAdvice::from_failed_apply(&terraform)?.run_commands(&terraform, &THREE_HOSTS)?;
+    assert_cluster_recovered(&lab, &terraform).context("replaced")?;
+    for expected_by in ["the state", "the attribute"] {
+        reinstall(&lab, "b2", HostKey::New)?;
+        let key = format!(
+            ", host_key = {}",
+            HostKeyAdvice::from_failed_apply(&terraform)?.host_key()?
+        );
+        terraform.write_file("main.tf", &three.clone().with_ssh("bastion", bastion(&key)).render())?;
+        terraform.apply()?;
+        assert_cluster_recovered(&lab, &terraform).context(expected_by)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,28 @@
+//! Debian's programs that only some tests need on a server.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Lab, cache_dir};
+
+/// The files of a package and of its dependencies.
+pub(crate) fn package_dir(package: &str) -> Result<PathBuf> {
+    let folder = cache_dir().join("unpacked").join(package);
+    ensure!(folder.exists(), "{} is missing: tests/setup makes it", folder.display());
+    Ok(folder)
+}
+
+/// Copies them to a server, without their services. The server's own files stay.
+pub(crate) fn install_package(lab: &Lab, host: &str, package: &str) -> Result<()> {
+    let mut pack = Command::new("tar");
+    pack.current_dir(package_dir(package)?)
+        .args(["c", "--exclude=systemd", "usr", "lib"]);
+    let mut pack = pack.stdout(Stdio::piped()).spawn()?;
+    let mut unpack = lab.command_on(host, "tar")?;
+    unpack.args(["x", "-C", "/", "--skip-old-files", "--keep-directory-symlink"]);
+    let unpacked = unpack.stdin(pack.stdout.take().context("no pipe")?).output()?;
+    drop(unpack);
+    ensure!(pack.wait()?.success() && unpacked.status.success(), "{unpacked:?}");
+    Ok(())
+}

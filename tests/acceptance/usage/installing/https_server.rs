@@ -1,0 +1,83 @@
+//! A folder that is served over TLS on loopback.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+/// The URL and the authority that clients need.
+pub(super) struct HttpsServer {
+    /// Where it is, with a `/` at the end.
+    pub url: String,
+    /// A file with the authority that signed its certificate.
+    pub ca_file: PathBuf,
+}
+
+/// Serves files until this process ends. `authority` is written.
+pub(super) fn serve(folder: &Path, authority: &Path) -> Result<HttpsServer> {
+    let mut params = CertificateParams::new(Vec::new())?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+    fs::write(authority, issuer.pem())?;
+    let key = KeyPair::generate()?;
+    let certificate = CertificateParams::new(vec!["localhost".to_owned()])?.signed_by(&key, &issuer)?;
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(
+            vec![certificate.der().clone()],
+            PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der())),
+        )?;
+    let (config, folder) = (Arc::new(config), folder.to_owned());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let port = listener.local_addr()?.port();
+    std::thread::spawn(move || {
+        for connection in listener.incoming().flatten() {
+            let (config, folder) = (Arc::clone(&config), folder.clone());
+            // A client that hangs up has what it wanted.
+            std::thread::spawn(move || handle_request(connection, config, &folder).ok());
+        }
+    });
+    Ok(HttpsServer {
+        url: format!("https://localhost:{port}/"),
+        ca_file: authority.to_owned(),
+    })
+}
+
+/// One request for one file. A registry's answers are files without an extension.
+fn handle_request(connection: TcpStream, config: Arc<ServerConfig>, folder: &Path) -> Result<()> {
+    connection.set_read_timeout(Some(Duration::from_secs(30)))?;
+    let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, connection));
+    let mut request = String::new();
+    stream.read_line(&mut request)?;
+    let mut header = String::new();
+    while stream.read_line(&mut header)? > 2 {
+        header.clear();
+    }
+    let path = request.split(' ').nth(1).context("no path")?;
+    let (status, body) = match fs::read(folder.join(path.trim_start_matches('/'))) {
+        Ok(body) => ("200 OK", body),
+        Err(_) => ("404 Not Found", Vec::new()),
+    };
+    let kind = match Path::new(path).extension().and_then(|end| end.to_str()) {
+        Some("zip") => "application/zip",
+        _ => "application/json",
+    };
+    let length = body.len();
+    let stream = stream.get_mut();
+    write!(
+        stream,
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+    )?;
+    stream.write_all(&body)?;
+    stream.conn.send_close_notify();
+    Ok(stream.flush()?)
+}
