@@ -2,14 +2,15 @@
 //!
 //! The code map, from the inside out:
 //!
-//! * [`core`]: NO I/O. Topology, membership and access decide, and the loops observe, decide and perform through their ports.
+//! * [`core`]: NO I/O. Topology, membership and access decide, and the loops observe, decide and perform through their
+//!   ports.
 //! * [`input`]: PURE. Keys, certificates and paths as people save and paste them.
 //! * [`ambient`]: the wall clock and randomness.
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
 //! * [`etcd`]: etcd: its API, configuration, certificates, releases.
 //! * [`store`]: where snapshots are kept: files and buckets.
-//! * [`config`]: what a configuration says: schemas, models, SSH settings, and the codes of refusals and warnings.
+//! * [`config`]: the configuration: schemas, models, SSH settings, and the codes of refusals and warnings.
 //! * [`fleet`]: the servers of a cluster and their members, for etcd and k3s alike.
 //! * [`backend`]: performs the steps of the loops on real servers. Knows nothing of Terraform.
 //! * [`blocks`]: resources, data sources, actions, ephemeral resources, lists and functions.

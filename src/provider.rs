@@ -121,23 +121,22 @@ impl Provider for EtcdProvider {
         self.connections
             .configure_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
         let Some(ssh) = decode_ssh_config(config) else {
-            // Known only after apply: blocks say so if they need a server before.
+            // The SSH settings are known only after apply. A block that needs a server earlier reports that itself.
             return Diagnostics::new();
         };
-        let authorities = config.get(PROVIDER.certificate_authorities());
-        let authorities = if authorities.is_null() {
+        let cas = config.get(PROVIDER.certificate_authorities());
+        let cas = if cas.is_null() {
             Ok(Some(BTreeMap::new()))
-        } else if authorities.is_wholly_known() {
-            from_value::<BTreeMap<String, CaKeysModel>>(authorities).map(Some)
+        } else if cas.is_wholly_known() {
+            from_value::<BTreeMap<String, CaKeysModel>>(cas).map(Some)
         } else {
             Ok(None)
         };
-        match (ssh, authorities) {
-            (Ok(ssh), Ok(authorities)) => {
+        match (ssh, cas) {
+            (Ok(ssh), Ok(cas)) => {
                 let faults = ssh.unreadable_key_file_error();
                 let allowed = allows_unreachable(config);
-                self.connections
-                    .configure(ssh, authorities, allowed, context.stop.clone());
+                self.connections.configure(ssh, cas, allowed, context.stop.clone());
                 faults.map_or_else(Diagnostics::new, |error| ssh_config_diagnostic(&error).into())
             }
             (Err(diagnostic), _) => diagnostic.into(),
@@ -159,7 +158,8 @@ impl Provider for EtcdProvider {
         run_notes::note_refresh();
     }
 
-    /// A destroy begins with a plan of the configuration, which is never applied. A refusal of that plan would only stop the destroy.
+    /// During a destroy, drops the diagnostics that don't concern it. A destroy begins with a plan of the configuration
+    /// that is never applied, and a refusal of that plan would only stop the destroy.
     fn filter_plan_diagnostics(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
         let concerns_destroy = |one: &Diagnostic| {
             one.code.is_some_and(refusal_applies_to_destroy) || (deletes && one.severity == Severity::Warning)
@@ -215,7 +215,8 @@ fn ssh_config_diagnostic(error: &SshConfigError) -> Diagnostic {
     Diagnostic::error("Invalid SSH configuration", error.to_string()).at(at)
 }
 
-/// The SSH configuration with the environment; `None` while something in it is unknown.
+/// Decodes the provider's `ssh` settings, and completes them from environment variables. `None` while a part of them is
+/// unknown.
 fn decode_ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     let ssh = config.get(PROVIDER.ssh());
     if !ssh.is_wholly_known() {

@@ -1,4 +1,5 @@
-//! A code is the name of a variant, or its `serialize`. Users rely on them, so their page pins them against a rename.
+//! Checks the diagnostic codes against the page that lists them. A code is the name of a variant, or its `serialize`.
+//! Users rely on the codes, so the page pins them against a rename.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +60,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     core::topology::FailureDomainWarning::VARIANTS,
 ];
 
-/// Users get the code of the refusal inside these variants, or that of a warning.
+/// The codes that users never see. They get the code of the refusal inside these variants, or that of a warning.
 const CODES_NEVER_SHOWN: &[&str] = &[
     "action-refused",
     "change-founding",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Each room, and the other rooms that it may use.
+/// Each layer, which is a top-level module, and the other layers that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("ambient", &[]),
@@ -33,7 +33,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("provider", &["plugin", "config", "fleet", "blocks"]),
 ];
 
-/// The folders of `blocks` that have one file or folder for each block.
+/// The directories of `blocks` that have one file or directory for each block.
 const BLOCK_KIND_DIRS: [&str; 6] = ["resource", "data_source", "action", "ephemeral", "list", "function"];
 
 fn collect_rust_files(path: &Path, found: &mut Vec<PathBuf>) {
@@ -129,7 +129,7 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
                 let mut marks = vec![format!("../{room}/{name}"), format!("crate::blocks::{room}::{name}")];
                 if file.starts_with(src.join(room)) {
                     marks.extend([format!("../{name}/"), format!("{room}::{{")]);
-                    // In a block's folder, `super` is that block.
+                    // In a block's directory, `super` is that block.
                     let is_root = file.parent() == Some(&src.join(room)) || file.ends_with("mod.rs");
                     marks.push(format!("{}::{name}::", if is_root { "super" } else { "super::super" }));
                 }
@@ -206,7 +206,7 @@ fn compact_product_code(file: &Path) -> String {
     product.split_whitespace().collect()
 }
 
-/// Other code describes a service as a value (`host/init/unit.rs`).
+/// Code outside the init module describes a service as a value (`host/init/unit.rs`).
 #[test]
 fn only_the_init_module_writes_unit_files() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -274,7 +274,8 @@ fn only_declarations_name_attributes() {
     );
 }
 
-/// Patterns of code that reads the product's own messages, which is forbidden. Without white space, as lines may break anywhere.
+/// Patterns of code that reads the product's own messages, which is forbidden. Without white space, as lines may break
+/// anywhere.
 const MESSAGE_PARSING_PATTERNS: &[&str] = &[
     ".to_string().contains(",
     ".to_string().starts_with(",
@@ -287,8 +288,8 @@ const MESSAGE_PARSING_PATTERNS: &[&str] = &[
     ".summary==",
 ];
 
-/// Errors, findings and drift are values. One place renders each of them, and the only text that is read again is the code in the attribute
-/// `drift`.
+/// Errors, findings and drift are values. One place renders each of them, and the only text that is read again is the
+/// code in the attribute `drift`.
 #[test]
 fn no_decision_parses_a_message() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -324,7 +325,7 @@ fn product_code(file: &Path) -> String {
     lines.join("\n")
 }
 
-/// The files below `src` whose code has a property.
+/// The files below `src` for whose product code `has` is true.
 fn files_with(has: impl Fn(&str) -> bool) -> Vec<String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
@@ -335,7 +336,8 @@ fn files_with(has: impl Fn(&str) -> bool) -> Vec<String> {
     files.iter().map(name).collect()
 }
 
-/// A search for several words reads a message.
+/// Code that searches a text for a phrase counts as reading a message. Only one file may do that for each external
+/// program.
 #[test]
 fn each_foreign_program_has_one_reader_of_its_messages() {
     let is_phrase = |rest: &str| rest.split('"').next().unwrap().split_whitespace().count() > 1;
@@ -370,7 +372,7 @@ fn the_loops_share_one_survey_and_one_lock() {
     assert_eq!(taken, ["core/reconcile/ports/admin.rs"]);
 }
 
-/// A story of the simulation has to repeat exactly. The rooms already keep this code from `ambient`.
+/// A scenario of the simulation has to repeat exactly. The layer rules already keep this code from `ambient`.
 #[test]
 fn decisions_and_loops_do_not_differ_between_runs() {
     let differs = |code: &str| {
@@ -389,7 +391,8 @@ fn decisions_and_loops_do_not_differ_between_runs() {
     assert!(samples.into_iter().all(differs), "the test sees nothing");
 }
 
-/// Other code makes a value of an enum `Warning`, so each warning has a code. The protocol has two of its own.
+/// Code outside the files for warnings only makes a value of an enum `Warning`, so each warning has a code. The
+/// protocol has two of its own.
 #[test]
 fn warnings_are_rendered_in_their_own_files() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -508,7 +511,8 @@ fn import_graph(code: &BTreeMap<PathBuf, String>) -> Imports {
     code.iter().map(of_module).collect()
 }
 
-/// The same between the parts of rooms: a file directly in a room, or a folder with all that is in it.
+/// Reduces the imports to those between the parts of layers. A part is a file directly in a layer, or a directory with
+/// all that is in it.
 fn imports_between_parts(imports: &Imports) -> Imports {
     let part = |module: &PathBuf| module.iter().take(2).collect::<PathBuf>();
     let mut parts = Imports::new();
@@ -519,7 +523,7 @@ fn imports_between_parts(imports: &Imports) -> Imports {
     parts
 }
 
-/// The modules that are part of a circle of imports, or lead to one.
+/// The modules that are part of an import cycle, or lead to one.
 fn modules_in_cycles(mut imports: Imports) -> Imports {
     while let Some(leaf) = imports
         .iter()

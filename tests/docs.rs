@@ -21,12 +21,12 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// All files below a folder that end so.
-fn files_with_suffix(folder: &str, ending: &str) -> Vec<PathBuf> {
+/// All files below a directory of the repository whose names end with `ending`.
+fn files_with_suffix(dir: &str, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![repository_root().join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
+    let mut folders = vec![repository_root().join(dir)];
+    while let Some(dir) = folders.pop() {
+        for entry in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display())) {
             let path = entry.unwrap().path();
             let hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
             if path.is_dir() && !hidden {
@@ -73,11 +73,12 @@ fn every_environment_variable_is_on_the_providers_page() {
 /// Where GitHub shows the repository's files.
 const GITHUB_FILES_URL: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main/");
 
-/// For the people who work on the provider.
+/// The pages for people who work on the provider, which the registries don't show.
 const NOT_IN_THE_REGISTRY: [&str; 2] = ["docs/architecture.md", "docs/benchmarks.md"];
 
-/// The registries show pages of `docs/` and nothing else of the repository, and no pictures of it. Only a link within one folder is the same for both and
-/// for GitHub: OpenTofu's may keep `.md` in a path with a slash, and the URL of Terraform's front page is one folder above its links.
+/// The registries show pages of `docs/` and nothing else of the repository, and no pictures of it. Only a link within
+/// one directory is the same for both and for GitHub: OpenTofu's may keep `.md` in a path with a slash, and the URL of
+/// Terraform's front page is one directory above its links.
 #[test]
 fn links_and_pictures_work_in_the_registry() {
     const REPOSITORY: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/");
@@ -219,9 +220,9 @@ fn pages_show_the_examples_as_they_are() {
             format!("docs/data-sources/{}.md", name.trim_start_matches("etcd_")),
         ));
     }
-    let mut add = |folder: &str, name: &str, example: &str| {
-        let page = format!("docs/{folder}/{}.md", name.trim_start_matches("etcd_"));
-        shown.push((format!("examples/{folder}/{name}/{example}"), page));
+    let mut add = |dir: &str, name: &str, example: &str| {
+        let page = format!("docs/{dir}/{}.md", name.trim_start_matches("etcd_"));
+        shown.push((format!("examples/{dir}/{name}/{example}"), page));
     };
     for one in provider.actions() {
         add("actions", one.name(), "action.tf");

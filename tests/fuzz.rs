@@ -1,4 +1,5 @@
-//! The fuzz targets, for a moment each: all seeds, and the same changes to them in every run. CONTRIBUTING.md has the command for a long run.
+//! The fuzz targets, for a moment each: all seeds, and the same changes to them in every run. CONTRIBUTING.md has the
+//! command for a long run.
 
 #[path = "fuzz/targets.rs"]
 mod targets;
@@ -9,23 +10,23 @@ use std::time::{Duration, Instant};
 
 /// How long one input may take, on a busy machine too.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many changed inputs each target gets. `FUZZ_RUNS` takes their place.
+/// How many mutated inputs each target gets, unless `FUZZ_RUNS` is set.
 const DEFAULT_RUNS: usize = 5000;
 
 fn fuzz_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz").join(name)
 }
 
-fn sorted_files(folder: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = std::fs::read_dir(folder)
-        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
+fn sorted_files(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir)
+        .unwrap_or_else(|error| panic!("{}: {error}", dir.display()))
         .map(|entry| entry.unwrap().path())
         .collect();
     paths.sort();
     paths
 }
 
-/// Numbers that are the same in every run.
+/// A generator of pseudo-random numbers that are the same in every run.
 struct DeterministicRng(u64);
 
 impl DeterministicRng {
@@ -36,7 +37,8 @@ impl DeterministicRng {
         usize::try_from(self.0 >> 11).unwrap_or_default() % end.max(1)
     }
 
-    /// A few changes: bytes of another value, cut out, doubled, or from another seed.
+    /// Applies a few random mutations to `input`: changes, removes or repeats bytes, or inserts some from the seed
+    /// `other`.
     fn mutate(&mut self, input: &mut Vec<u8>, other: &[u8]) {
         const INTERESTING_BYTES: &[u8] = b"\0\xff\x7f\x80\xc0\xd4\xdd\xdf\n\r\t =:,-#&*!|>'\"[]{}<@09aZ";
         for _ in 0..=self.next_below(6) {

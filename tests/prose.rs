@@ -1,4 +1,5 @@
-//! The pages, the texts that the program shows, and the comments and names in Rust have none of the words in [`AVOIDED`].
+//! The pages, the texts that the program shows, and the comments and names in Rust have none of the words in
+//! [`AVOIDED`].
 
 #[path = "prose/names.rs"]
 mod names;
@@ -34,7 +35,8 @@ fn normalize_token(word: &str) -> String {
     word.trim_matches(|c: char| !c.is_alphanumeric()).to_lowercase()
 }
 
-/// The paragraphs, list items and cells of a page, without code, headings, addresses and pictures. Code in a sentence is one word.
+/// The paragraphs, list items and cells of a page, without code, headings, addresses and pictures. Code in a sentence
+/// is one word.
 fn paragraphs(page: &str) -> Vec<String> {
     let mut all = vec![String::new()];
     let mut code = false;
@@ -92,7 +94,8 @@ fn without_links(text: &str) -> String {
     plain.replace(['[', ']'], "")
 }
 
-/// The texts in a Rust file that are for people: strings of several words, without shell and units of systemd. A placeholder is one word.
+/// The texts in a Rust file that are for people: strings of several words, without shell and units of systemd. A
+/// placeholder is one word.
 fn user_facing_strings(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut all = Vec::new();
@@ -137,7 +140,7 @@ fn attribute_descriptions(source: &str) -> Vec<String> {
     text.lines().map(without_code).collect()
 }
 
-/// How many hashes a raw string has whose quote comes next.
+/// If `before` ends with the prefix of a raw string, returns the number of its hashes.
 fn raw_string_hashes(before: &str) -> Option<usize> {
     let name = before.trim_end_matches('#');
     name.ends_with('r').then(|| before.len() - name.len()).filter(|_| {
@@ -166,8 +169,8 @@ fn repository_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn collect_files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn collect_files(dir: &Path, ending: &str, found: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             collect_files(&path, ending, found);

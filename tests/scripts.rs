@@ -1,11 +1,12 @@
-//! The rules for scripts that run as root, checked on their text. Also checks that `tests/slow` runs the tests that run only by name.
+//! The rules for scripts that run as root, checked on their text. Also checks that `tests/slow` runs the tests that run
+//! only by name.
 
 use std::path::{Path, PathBuf};
 
 /// Each script's path below `src`, and its lines without comments; also those that Rust files hold.
 fn scripts_in_src() -> Vec<(String, Vec<String>)> {
-    fn collect_source_files(folder: &Path, found: &mut Vec<PathBuf>) {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    fn collect_source_files(dir: &Path, found: &mut Vec<PathBuf>) {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 collect_source_files(&path, found);
@@ -28,7 +29,7 @@ fn scripts_in_src() -> Vec<(String, Vec<String>)> {
     read.filter(|(name, _)| !name.ends_with("tests.rs")).collect()
 }
 
-/// Wants no line to be `wrong` but in these files, and wants those to have one.
+/// Checks that lines for which `wrong` is true occur only in the files `allowed`, and that each of those files has one.
 fn assert_only_in(what: &str, allowed: &[&str], wrong: impl Fn(&str) -> bool) {
     let (mut found, mut there) = (Vec::new(), Vec::new());
     for (name, lines) in scripts_in_src() {
@@ -49,7 +50,7 @@ fn assert_only_in(what: &str, allowed: &[&str], wrong: impl Fn(&str) -> bool) {
     }
 }
 
-/// `key=value` that a script prints by itself could be forged by a value with a line break.
+/// A `key=value` line that a script printed by itself could be forged by a value with a line break.
 #[test]
 fn scripts_print_results_only_through_the_output_helper() {
     let key = |text: &str| {
@@ -160,7 +161,7 @@ fn unit_properties_are_reported_with_a_known_prefix() {
     });
 }
 
-/// The others name the file in a message or in a schema.
+/// Only one module edits the hosts file. The other allowed files only name it in a message or in a schema.
 #[test]
 fn only_one_module_knows_the_hosts_file() {
     let marks = [
@@ -189,7 +190,7 @@ fn only_one_module_knows_the_hosts_file() {
     }
 }
 
-/// The exception is a command for the user.
+/// Scripts read etcd's settings through one function. The only exception is a command for the user.
 #[test]
 fn settings_are_read_by_one_function() {
     assert_only_in("use host/init/units.sh", &["host/init/manual_commands.rs"], |line| {
@@ -208,7 +209,7 @@ fn settings_are_read_by_one_function() {
     });
 }
 
-/// `old_entries.sh` reads the entries of the log. `foreign.rs` names its folder in a message.
+/// `old_entries.sh` reads the entries of the log. `foreign.rs` names its directory in a message.
 #[test]
 fn one_function_decides_whether_a_member_has_data() {
     let allowed = [
@@ -236,7 +237,7 @@ fn locks_are_taken_only_on_roots_files() {
     });
 }
 
-/// Without `-T`, `mv` moves the file into a folder, or a link to one, at the destination.
+/// Without `-T`, `mv` moves the file into a directory, or a link to one, at the destination.
 #[test]
 fn files_are_renamed_and_not_moved_into_directories() {
     assert_only_in("mv without -T", &[], |line| {
@@ -250,7 +251,8 @@ fn files_are_renamed_and_not_moved_into_directories() {
     });
 }
 
-/// A bare `sync` waits for every file system of the machine. The exception syncs the one that etcd's tool has written a tree of files to.
+/// A bare `sync` waits for every file system of the machine. The exception syncs the one that etcd's tool has written a
+/// tree of files to.
 #[test]
 fn one_file_knows_how_to_sync() {
     assert_only_in(
@@ -280,8 +282,8 @@ fn changes_of_files_outlast_a_power_cut() {
         &["backend/k3s/guard.sh", "backend/etcd/member/snapshot.sh"],
         |line| after(line, ">") || after(line, "touch "),
     );
-    // These rename what is written again when it is lost: caches, metrics and notes. `put_place` and `put_aside` leave the sync to their callers, and
-    // the rest is advice to users.
+    // These rename what is written again when it is lost: caches, metrics and notes. `put_place` and `put_aside` leave
+    // the sync to their callers, and the rest is advice to users.
     let unsynced = [
         "etcd/program.sh",
         "etcd/textfile.sh",
@@ -313,8 +315,9 @@ fn changes_of_files_outlast_a_power_cut() {
     }
 }
 
-/// `rm -r` goes through whatever is mounted below. `delete_trees` does not. The exceptions delete a script's own folders, an unpacked release, or a
-/// folder of the member's user as that user. The last two tell a user what to run by hand.
+/// `rm -r` goes through whatever is mounted below. `delete_trees` does not. The exceptions delete a script's own
+/// directories, an unpacked release, or a directory of the member's user as that user. The last two tell a user what to
+/// run by hand.
 #[test]
 fn nothing_is_deleted_through_mounts() {
     let others = [
@@ -331,11 +334,11 @@ fn nothing_is_deleted_through_mounts() {
     });
 }
 
-/// Every place that follows links, or reads without end, in a folder that belongs to the member's user.
+/// Covers every place that follows links, or reads without a limit, in a directory that belongs to the member's user.
 #[test]
 fn the_data_directory_is_worked_in_as_its_owner() {
-    // `$work` is a folder of root's in the first two. A member that is taken over has two users, and its data is renamed from the one's folder to the
-    // other's; nothing is followed there.
+    // `$work` is a directory of root's in the first two. A member that is taken over has two users, and its data is
+    // renamed from the one's directory to the other's; nothing is followed there.
     let others = [
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
@@ -354,11 +357,12 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     });
 }
 
-/// Tests that cargo leaves out, with their modules. `tests/slow` finds rare cases by their mark, and `tests/upgrade` runs its own: both are left out.
+/// The ignored acceptance tests, with their module paths. Leaves out those that `tests/slow` finds by their mark, and
+/// those that `tests/upgrade` runs.
 fn tests_run_only_by_name() -> Vec<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance");
-    let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let subjects = entries(folder).filter(|path| path.is_dir() && !path.ends_with("k3s"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance");
+    let entries = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let subjects = entries(dir).filter(|path| path.is_dir() && !path.ends_with("k3s"));
     let files = subjects.flat_map(entries);
     let files = files.filter(|path| path.extension().is_some_and(|kind| kind == "rs"));
     let trials = files.flat_map(|path| {

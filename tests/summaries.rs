@@ -1,10 +1,11 @@
-//! Terraform prints only the first of several warnings with the same summary. So a summary has to tell its warning from all others.
+//! Terraform prints only the first of several warnings with the same summary. So a summary has to distinguish its
+//! warning from all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// These are given once for a cluster, or with the same text for all of its servers.
+/// The warnings that are given once for a cluster, or with the same text for all of its servers.
 const CLUSTER_WIDE_WARNINGS: &[&str] = &[
     "CertificatesExpired",
     "DatabaseNearlyFull",
@@ -13,14 +14,14 @@ const CLUSTER_WIDE_WARNINGS: &[&str] = &[
 ];
 
 struct Warning {
-    /// The name of its variant, from which its code follows.
+    /// The name of the warning's enum variant, from which its code follows.
     variant: String,
     is_about_one_server: bool,
     summary: String,
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries
         .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
         .collect()

@@ -4,17 +4,17 @@ use std::time::{Duration, SystemTime};
 
 use time::OffsetDateTime;
 
-/// For comparisons with the times of files and of servers.
+/// Returns the wall clock's time, for comparisons with the times of files and of servers.
 pub fn system_time() -> SystemTime {
     SystemTime::now()
 }
 
-/// In UTC.
+/// Returns the current date and time in UTC.
 pub fn now() -> OffsetDateTime {
     system_time().into()
 }
 
-/// Zero, if the clock is set to a time before 1970.
+/// Returns the time since the Unix epoch, or zero if the clock is set to a time before 1970.
 pub fn since_unix_epoch() -> Duration {
     system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

@@ -2,10 +2,11 @@
 
 pub use getrandom::Error;
 
-/// 128 bits, enough for a token that must not be guessed.
+/// Returns 128 random bits, enough for a token that must not be guessed.
 ///
 /// # Errors
-/// If the machine gives none.
+///
+/// If the operating system provides no randomness.
 pub fn bytes() -> Result<[u8; 16], Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;

@@ -1,6 +1,6 @@
 //! The blocks of Terraform, by kind: schema, validation, plan, state and messages. No block uses another one.
 //!
-//! The other modules each have one subject of which there are several blocks.
+//! The other modules hold code that several blocks share, one subject each.
 
 pub mod action;
 pub mod data_source;

@@ -1,17 +1,19 @@
-//! The words that differ between etcd as a service of its own and the etcd in k3s.
+//! The terms and advice in messages that differ between standalone etcd and the etcd that is embedded in k3s.
 
 use crate::host::manual_commands;
 
-/// `etcdctl` as a client of the etcd in the k3s on the same server. k3s does not bring that program.
+/// The `etcdctl` command line that connects to the etcd embedded in k3s on the same server. k3s does not ship
+/// `etcdctl`.
 const K3S_ETCDCTL_COMMAND: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt \
     --cert=/var/lib/rancher/k3s/server/tls/etcd/client.crt --key=/var/lib/rancher/k3s/server/tls/etcd/client.key";
 
-/// The program that runs the members.
+/// Whether a cluster's members are standalone etcd or embedded in k3s. The methods return the wording of messages for
+/// each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// A service for each member.
+    /// Standalone etcd, with one service for each member.
     Etcd,
-    /// k3s, with etcd in it.
+    /// k3s with embedded etcd.
     K3s,
 }
 
@@ -37,7 +39,7 @@ impl Distribution {
         }
     }
 
-    /// The process on a server.
+    /// What a message calls the process on a server, at the start of a sentence.
     pub(crate) fn process_noun(self) -> &'static str {
         match self {
             Self::Etcd => "The member",
@@ -45,7 +47,7 @@ impl Distribution {
         }
     }
 
-    /// The block of the cluster.
+    /// The Terraform resource type of the cluster.
     pub fn cluster_resource_type(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_cluster",
@@ -53,7 +55,7 @@ impl Distribution {
         }
     }
 
-    /// The guide that says how data comes back.
+    /// A reference to the guide that explains how to recover data.
     pub fn recovery_guide(self) -> &'static str {
         match self {
             Self::Etcd => "the guide \"Disaster recovery\"",
@@ -61,7 +63,7 @@ impl Distribution {
         }
     }
 
-    /// The resource type of such a member.
+    /// The Terraform resource type of a member.
     pub fn member_resource_type(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_member",
@@ -91,7 +93,7 @@ impl Distribution {
         }
     }
 
-    /// The command of root on a server.
+    /// The `etcdctl` command with which root on a server reaches the local member.
     pub(crate) fn etcdctl_command(self) -> &'static str {
         match self {
             Self::Etcd => "etcdctl-<cluster>",
@@ -99,7 +101,7 @@ impl Distribution {
         }
     }
 
-    /// The command that stops a member of the cluster with this name.
+    /// The shell command that stops a member of the cluster with this name.
     pub(crate) fn stop_member_command(self, cluster: &str) -> String {
         match self {
             Self::Etcd => manual_commands::stop_member(&format!("etcd-{cluster}")),
@@ -107,7 +109,7 @@ impl Distribution {
         }
     }
 
-    /// What disarms the alarm CORRUPT.
+    /// Advice on how to disarm the CORRUPT alarm.
     pub(crate) fn disarm_corrupt_alarm_advice(self) -> String {
         match self {
             Self::Etcd => "the action etcd_disarm_alarms with corrupt = true".to_owned(),

@@ -1,6 +1,7 @@
-//! What a configuration says, and what can be wrong with it.
+//! The configuration of the blocks: schemas, decoded models, and shared errors and warnings.
 //!
-//! [`schema`] declares the attributes, and [`model`] reads and checks them. `refusals` and `warnings` have the codes that belong to no one block.
+//! [`schema`] declares the attributes, and [`model`] reads and checks them. `refusals` and `warnings` have the codes
+//! that belong to no single block.
 
 pub mod distribution;
 pub mod model;

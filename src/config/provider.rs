@@ -16,31 +16,34 @@ use crate::store::s3::Settings;
 use crate::store::stores::Stores;
 
 attributes! {
-    /// The provider block.
+    /// The configuration of the provider block.
     pub struct ProviderModel as PROVIDER {
         /// The SSH settings with which the provider connects to the servers.
         ssh: SshConfig [nested(provider_attributes())],
-        /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all machines, and whether a plan continues if a
-        /// server refuses the login. By default both fail, since the provider would know nothing about the cluster or that server. Environment:
-        /// `ETCD_ALLOW_UNREACHABLE`. Default: false.
+        /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all
+        /// machines, and whether a plan continues if a server refuses the login. By default both fail, since the
+        /// provider would know nothing about the cluster or that server. Environment: `ETCD_ALLOW_UNREACHABLE`.
+        /// Default: false.
         allow_unreachable: bool,
-        /// The private keys of your own CAs, by the name of the cluster. The CA certificates go into `tls` of the `etcd_cluster`. Terraform never stores
-        /// provider configurations.
+        /// The private keys of your own CAs, by the name of the cluster. The CA certificates go into `tls` of the
+        /// `etcd_cluster`. Terraform never stores provider configurations.
         certificate_authorities: BTreeMap<String, CaKeysModel>,
         /// The S3 settings with which the machine that runs Terraform reaches snapshots whose paths begin with `s3://`.
         s3: S3Model,
-        /// Private keys for age encryption, one on each line. Only a `restore` from an encrypted snapshot needs them. Environment: `ETCD_AGE_IDENTITY`.
+        /// Private keys for age encryption, one on each line. Only a `restore` from an encrypted snapshot needs them.
+        /// Environment: `ETCD_AGE_IDENTITY`.
         age_identity: String [sensitive],
     }
 
-    /// The attribute `s3`.
+    /// The provider's attribute `s3`: how the machine that runs Terraform reaches the S3 store.
     pub struct S3Model as S3 {
-        /// The URL of the S3 store, with `https://` and without a bucket. Environment: `AWS_ENDPOINT_URL_S3`. Default: Amazon S3.
+        /// The URL of the S3 store, with `https://` and without a bucket. Environment: `AWS_ENDPOINT_URL_S3`. Default:
+        /// Amazon S3.
         endpoint: String [check(|value| check_s3_setting(value, S3.endpoint(), BucketSetting::Endpoint))],
         /// The region of the S3 store. Environment: `AWS_REGION`. Default: `us-east-1`.
         region: String [check(|value| check_s3_setting(value, S3.region(), BucketSetting::Region))],
-        /// The S3 access key ID. Environment: `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of the machine that runs
-        /// Terraform.
+        /// The S3 access key ID. Environment: `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or
+        /// instance profile of the machine that runs Terraform.
         access_key: String [check(|value| check_s3_setting(value, S3.access_key(), BucketSetting::AccessKey))],
         /// The S3 secret access key. Environment: `AWS_SECRET_ACCESS_KEY`.
         secret_key: String [sensitive],
@@ -50,7 +53,7 @@ attributes! {
         ca_certificate: String,
     }
 
-    /// The private keys of certificate authorities that were given to the provider.
+    /// The private keys of one cluster's CAs, as given in the provider's `certificate_authorities`.
     #[derive(Clone, Default, Deserialize)]
     pub struct CaKeysModel {
         /// The private key of the peer CA, in PEM.
@@ -79,7 +82,7 @@ fn s3_settings(s3: &Value) -> Settings {
     }
 }
 
-/// The stores of snapshots, by the provider's configuration and the environment.
+/// Builds the snapshot stores from the provider's configuration and the environment.
 pub fn snapshot_stores(config: &Value, stop: CancellationToken) -> Stores {
     let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
     let inherited = || {

@@ -7,7 +7,7 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The codes of refusals whose text comes from the check that makes them.
+/// The codes of refusals whose message is written by the check that refuses, and not by [`SharedRefusal`].
 #[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum RefusalCode {
@@ -63,7 +63,7 @@ pub(crate) enum SharedRefusal<'a> {
         resource_type: &'a str,
         cluster_name: &'a str,
     },
-    /// `cluster` and `member` are the types of the blocks.
+    /// The plan would destroy an existing cluster and bootstrap an empty one in its place.
     ClusterReplacedByEmpty {
         cluster_resource_type: &'a str,
         member_resource_type: &'a str,
@@ -83,7 +83,8 @@ pub(crate) enum SharedRefusal<'a> {
     CaRolesSwapped {
         subject: &'a str,
     },
-    /// `kind` is the type of the block without `etcd_`.
+    /// The address of a user, role or key resource changed without a `moved` block. `resource_type` lacks the prefix
+    /// `etcd_`.
     #[strum(serialize = "access-block-moved")]
     AccessResourceMoved {
         resource_type: &'a str,
@@ -102,7 +103,7 @@ pub(crate) enum SharedRefusal<'a> {
         cluster: &'a str,
         servers: Vec<&'a str>,
     },
-    /// `errors` is by server.
+    /// No server of the cluster could be reached. `errors` has the connection error of each server, by name.
     #[strum(serialize = "cluster-unreached")]
     ClusterUnreachable {
         cluster: &'a str,

@@ -1,4 +1,4 @@
-//! From what the user wrote about SSH to a connection.
+//! Resolves the SSH settings of the provider, a server and the environment into a connection target.
 
 mod credentials;
 mod openssh;
@@ -20,26 +20,27 @@ use openssh::{HostQuery, HostSettings, JumpHost};
 
 pub use schema::{SSH, SshConfig, provider_attributes};
 
-/// The most machines that one `ProxyJump` may lead to by the next.
+/// How deep `ProxyJump` hosts may be nested, each with a `ProxyJump` of its own, before that counts as a loop.
 const MAX_PROXY_JUMP_DEPTH: usize = 8;
 
 /// The host keys that a server's state has pinned.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PinnedHostKeys<'a> {
-    /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
+    /// The server's host key, as a line such as `ssh-ed25519 AAAA…`.
     pub server: Option<&'a str>,
-    /// Its bastion's, as in [`PresentedHostKeys`].
+    /// The host key of the server's bastion, in the form of [`PresentedHostKeys::bastion`].
     pub bastion: Option<&'a str>,
 }
 
-/// The host keys that a server and its bastion showed, as the server's state pins them.
+/// The host keys that a server and its bastion presented, in the form in which the server's state pins them.
 #[derive(Clone, Debug, Default)]
 pub struct PresentedHostKeys {
-    /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
+    /// The server's host key, as a line such as `ssh-ed25519 AAAA…`.
     pub server: String,
-    /// Its bastion's, as in a known_hosts file, with the name that it is right for: at another place another key may be.
+    /// The bastion's host key as a known_hosts line, which includes the host name, since a bastion at another address
+    /// may have another key.
     pub bastion: Option<String>,
-    /// Its `machine_revision`, if an import has asked for it.
+    /// The server's `machine_revision`, if an import has queried it.
     pub machine_revision: Option<String>,
 }
 
@@ -54,9 +55,11 @@ impl PresentedHostKeys {
         }
     }
 
-    /// The same with the machine's identity. An imported block then has its servers as `etcd_server` has them.
+    /// The host keys of a connected server and its bastion, plus its `machine_revision`. An imported block then has its
+    /// servers as `etcd_server` has them.
     ///
     /// # Errors
+    ///
     /// If the script can't run.
     pub async fn with_machine_revision(host: &Host) -> Result<Self, RunError> {
         Ok(Self {
@@ -65,7 +68,7 @@ impl PresentedHostKeys {
         })
     }
 
-    /// Writes them into a server's attributes.
+    /// Writes the host keys, and the `machine_revision` if it is known, into a server's attributes.
     pub fn pin_in_state(&self, server: &mut Value) {
         server.set(SERVER.host_key(), self.server.as_str());
         server.set(SERVER.bastion_host_key(), self.bastion.clone());
@@ -75,52 +78,54 @@ impl PresentedHostKeys {
     }
 }
 
-/// Why the SSH configuration is of no use.
+/// Why the SSH configuration can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SshConfigError {
     /// The private key file can't be read.
     #[error("the private key file {path} can't be read: {source}")]
     KeyFileUnreadable {
-        /// The path, with the home folder put in.
+        /// The path, with `~` expanded.
         path: String,
         source: std::io::Error,
     },
-    /// A path has the contents of a file. They are not repeated.
+    /// A path attribute holds the contents of a file. The message omits them.
     #[error("ssh.{attribute} (or {environment_variable}) has the contents of a file, but must be the path of the \
         file{}", if **attribute == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
     ContentsInsteadOfPath {
-        /// The attribute of `ssh`.
+        /// The attribute of `ssh` that should hold a path.
         attribute: Box<Field<String>>,
         environment_variable: &'static str,
     },
-    /// The text of the private key is damaged in a usual way.
+    /// The text of the private key is damaged in a common way, such as by lost line breaks.
     #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == KeyTextError::PathInsteadOfContents { ", or set ssh.private_key_file" } else { "" })]
     DamagedPrivateKey(KeyTextError),
-    /// An attribute or environment variable has a value that it can't have.
+    /// An attribute or environment variable has an invalid value.
     #[error("{name} is {value:?}, which is {problem}")]
     InvalidValue {
-        /// Attribute or variable.
+        /// The name of the attribute or environment variable.
         name: &'static str,
         value: String,
         problem: &'static str,
     },
-    /// OpenSSH's client can't say how it would connect to a machine.
+    /// `ssh -G` failed, or gave settings for a host that the provider can't use.
     #[error("ssh.config_file: `ssh -G {host}` failed: {detail}")]
     OpenSshConfigFailed { host: String, detail: String },
-    /// An attribute has a duration that it can't have.
+    /// A duration attribute is malformed or out of range.
     #[error("ssh.{attribute}: {problem}")]
     InvalidDuration {
-        /// The attribute of `ssh`.
+        /// The attribute of `ssh` that has the invalid duration.
         attribute: Box<Field<String>>,
         problem: String,
     },
 }
 
 impl SshConfig {
-    /// Fills in what the configuration leaves out from `ETCD_SSH_*`, as `variable` gives it.
+    /// Fills in unset attributes from the environment variables `ETCD_SSH_*`, which `variable` looks up, and validates
+    /// the result.
     ///
     /// # Errors
-    /// If a variable or attribute has a value that it can't have.
+    ///
+    /// If a variable or attribute has an invalid value.
     pub fn with_environment(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<Self, SshConfigError> {
         let text = |slot: &mut Option<String>, name: &str| {
             if slot.is_none() {
@@ -216,7 +221,8 @@ impl SshConfig {
         }
     }
 
-    /// Checks the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to connect says that it is missing.
+    /// The error for a private key file, of the servers or the bastion, that exists but can't be read. A missing file
+    /// may be created by the same apply, so only a connection attempt reports that.
     pub fn unreadable_key_file_error(&self) -> Option<SshConfigError> {
         let of = |ssh: &Self| match ssh.credentials(None) {
             Err(SshConfigError::KeyFileUnreadable { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
@@ -228,20 +234,21 @@ impl SshConfig {
         of(self).or_else(|| of(self.bastion.as_deref()?))
     }
 
-    /// The host of `bastion`.
+    /// The host name or address of the provider's bastion, if it has one.
     pub fn bastion_host(&self) -> Option<&str> {
         self.bastion.as_ref()?.host.as_deref()
     }
 
-    /// How long one attempt to connect may take.
+    /// How long one SSH connection attempt may take.
     pub fn connect_timeout(&self) -> Duration {
         parse_duration_or_default(self.connect_timeout.as_deref(), CONNECT_TIMEOUT_RANGE)
     }
 
-    /// How to connect to a server. Its own settings win over the provider's.
+    /// Resolves how to connect to a server. The server's own settings override the provider's.
     ///
     /// # Errors
-    /// If a private key file can't be read, or an attribute has a value that it can't have.
+    ///
+    /// If a private key file can't be read, or an attribute has an invalid value.
     pub fn resolve_target(
         &self,
         own: &SshOverrides,
@@ -278,8 +285,9 @@ impl SshConfig {
         Ok(target)
     }
 
-    /// The last of the machines that `ProxyJump` names, each behind the one before it. `so_far` counts those that led here.
-    fn resolve_proxy_jumps(&self, jumps: &[JumpHost], so_far: usize) -> Result<Option<Box<Target>>, SshConfigError> {
+    /// Resolves a `ProxyJump` list into its last host, with each earlier host as the bastion of the next. `depth`
+    /// counts the jump hosts that led here.
+    fn resolve_proxy_jumps(&self, jumps: &[JumpHost], depth: usize) -> Result<Option<Box<Target>>, SshConfigError> {
         let mut hop = Self {
             config_file: self.config_file.clone(),
             openssh: self.openssh.clone(),
@@ -290,8 +298,8 @@ impl SshConfig {
         for (position, jump) in jumps.iter().enumerate() {
             let is_last = position + 1 == jumps.len();
             // Only the machine before the server is pinned in a state.
-            hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
-            let mut machine = hop.resolve_host(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
+            hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && depth == 0);
+            let mut machine = hop.resolve_host(jump.host.clone(), jump.port, jump.user.clone(), None, depth + 1)?;
             machine.sudo = Sudo::Disabled;
             machine.host_key_origin.is_bastion_key = true;
             if position > 0 {
@@ -303,7 +311,7 @@ impl SshConfig {
         Ok(reached)
     }
 
-    /// A machine's settings from the configuration of OpenSSH's client, if `config_file` is set.
+    /// A host's settings from the configuration of OpenSSH's client. `None` if `config_file` is not set.
     fn openssh_host_settings(
         &self,
         host: &str,
@@ -311,16 +319,16 @@ impl SshConfig {
         user: Option<&str>,
     ) -> Result<Option<HostSettings>, SshConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
-        let asked = HostQuery {
+        let queried = HostQuery {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,
         };
-        self.openssh.get_or_query(file, &asked).map(Some)
+        self.openssh.get_or_query(file, &queried).map(Some)
     }
 
-    /// A bastion inherits the settings of the servers. But a password goes to the machine that it is for and to no other, and a bastion
-    /// that has credentials of its own gets no others.
+    /// Fills in a bastion's unset settings from those of the servers. A password is never inherited, and a bastion that
+    /// has credentials of its own inherits none.
     fn inherit_for_bastion(mut self, from: &Self) -> Self {
         let has_own = self.private_key.is_some()
             || self.private_key_file.is_some()
@@ -345,7 +353,8 @@ impl SshConfig {
         self
     }
 
-    /// Resolves one machine. Its own settings come first, then the provider's `ssh`, then OpenSSH's configuration. `jumps` led here.
+    /// Resolves the connection settings of one host, a server or a bastion. Its own settings come first, then the
+    /// provider's `ssh`, then OpenSSH's configuration. `jumps` counts the jump hosts that led here.
     fn resolve_host(
         &self,
         host: String,
@@ -355,8 +364,11 @@ impl SshConfig {
         jumps: usize,
     ) -> Result<Target, SshConfigError> {
         let (port, user) = (port.or(self.port), user.or_else(|| self.user.clone()));
-        let said = self.openssh_host_settings(&host, port, user.as_deref())?;
-        if let Some(file) = said.as_ref().and_then(|said| said.revoked_host_keys.as_ref()) {
+        let reported = self.openssh_host_settings(&host, port, user.as_deref())?;
+        if let Some(file) = reported
+            .as_ref()
+            .and_then(|reported| reported.revoked_host_keys.as_ref())
+        {
             return Err(SshConfigError::OpenSshConfigFailed {
                 host,
                 detail: format!(
@@ -365,9 +377,9 @@ impl SshConfig {
                 ),
             });
         }
-        let known_hosts = match (&self.known_hosts_file, &said) {
+        let known_hosts = match (&self.known_hosts_file, &reported) {
             (Some(file), _) => vec![with_home(file)],
-            (None, Some(said)) => said.known_hosts.clone(),
+            (None, Some(reported)) => reported.known_hosts.clone(),
             (None, None) => vec![with_home("~/.ssh/known_hosts"), system_known_hosts()],
         };
         let policy = if self.host_key_checking.as_deref() == Some("accept_new") {
@@ -375,24 +387,24 @@ impl SshConfig {
         } else {
             HostKeyPolicy::Strict { known_hosts, pinned }
         };
-        let credentials = self.credentials(said.as_ref())?;
-        let said = said.unwrap_or(HostSettings {
+        let credentials = self.credentials(reported.as_ref())?;
+        let reported = reported.unwrap_or(HostSettings {
             host,
             ..HostSettings::default()
         });
         if jumps > MAX_PROXY_JUMP_DEPTH {
             return Err(SshConfigError::OpenSshConfigFailed {
-                host: said.host,
+                host: reported.host,
                 detail: "the ProxyJump of this host forms a loop".to_owned(),
             });
         }
-        let user = user.or(said.user).unwrap_or_else(|| "root".to_owned());
-        let mut target = Target::new(said.host, user, policy);
-        target.port = port.or(said.port).unwrap_or(22);
+        let user = user.or(reported.user).unwrap_or_else(|| "root".to_owned());
+        let mut target = Target::new(reported.host, user, policy);
+        target.port = port.or(reported.port).unwrap_or(22);
         target.credentials = credentials;
-        target.bastion = self.resolve_proxy_jumps(&said.proxy_jumps, jumps)?;
-        target.proxy_command = said.proxy_command;
-        target.host_key_alias = said.host_key_alias;
+        target.bastion = self.resolve_proxy_jumps(&reported.proxy_jumps, jumps)?;
+        target.proxy_command = reported.proxy_command;
+        target.host_key_alias = reported.host_key_alias;
         target.host_key_origin.known_hosts_is_explicit = self.known_hosts_file.is_some();
         target.keep_alive_interval = parse_duration_or_default(self.keep_alive.as_deref(), KEEP_ALIVE_RANGE);
         let sudo = self.sudo.clone().unwrap_or_default();

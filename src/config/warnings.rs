@@ -19,7 +19,7 @@ use crate::plugin::path::Path;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedWarning<'a> {
-    /// `place` is the bucket, or a path in it.
+    /// Snapshots go to a bucket without encryption. `location` is the bucket, or a path in it.
     BucketNotEncrypted {
         location: &'a str,
     },
@@ -35,7 +35,7 @@ pub(crate) enum SharedWarning<'a> {
         cluster_name: &'a str,
         voters: usize,
         healthy_voters: usize,
-        /// How many voters were only not reached.
+        /// How many voters could not be reached, and so may be healthy.
         unreachable_voters: usize,
         down_members_text: String,
         advice: String,
@@ -67,7 +67,7 @@ pub(crate) enum SharedWarning<'a> {
         log: String,
         advice: Option<String>,
     },
-    /// A member answers and knows no leader, and the others may have one.
+    /// A member responds but knows no leader, while the other members may have one.
     #[strum(serialize = "member-cut-off")]
     MemberHasNoLeader {
         server: &'a str,
@@ -83,7 +83,7 @@ pub(crate) enum SharedWarning<'a> {
         member_noun: &'a str,
         server: &'a str,
     },
-    /// A delete found only servers with another token.
+    /// A delete changed nothing, because every server that it reached belongs to a cluster with another token.
     NotDeletedFromOtherCluster {
         resource_description: &'a str,
         servers: &'a [String],
@@ -99,7 +99,7 @@ pub(crate) enum SharedWarning<'a> {
         cluster: &'a str,
         moved_aside_by_server: &'a BTreeMap<String, Vec<String>>,
     },
-    /// `leaving` and `coming` list the servers.
+    /// The plan removes servers before it adds others, so that few members remain in between.
     #[strum(serialize = "few-servers-stay")]
     ClusterShrinksFirst {
         cluster: &'a str,
@@ -131,7 +131,7 @@ pub(crate) enum SharedWarning<'a> {
     LinkKeysDueForRotation {
         server: &'a str,
     },
-    /// An error if the user has `given` the authority, since the provider can't replace that one.
+    /// A CA has expired. This is an error if the user supplied the CA, since the provider can't replace that one.
     #[strum(serialize = "authority-expired")]
     CaExpired {
         subject: &'a str,
@@ -174,7 +174,8 @@ pub(crate) enum SharedWarning<'a> {
         file: &'a str,
         count: usize,
     },
-    /// `newest` has a lower revision than the older snapshot `before`. `taken`: the data source gives the newest all the same.
+    /// The snapshot `newest` has a lower revision than the snapshot `older`. `is_selected` is true if the data source
+    /// still returns the newest one.
     SnapshotRevisionDropped {
         newest: &'a str,
         older: &'a str,
@@ -363,7 +364,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     Distribution::Etcd => lost_cluster::ETCD_DATA_LOST_ADVICE,
                     Distribution::K3s => lost_cluster::K3S_DATA_LOST_ADVICE,
                 };
-                // A server without a configuration is looked at in the default place.
+                // On a server without a configuration, only the default data directory is checked.
                 let unseen = match distribution {
                     Distribution::Etcd => {
                         " This check does not see a volume at a custom `data_dir` of a new machine: if that volume is mounted, an apply continues \
@@ -501,8 +502,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 } else {
                     Severity::Warning
                 };
-                let said = Diagnostic::warning(code, "A CA has expired", detail).at(attribute_path.clone());
-                Diagnostic { severity, ..said }
+                let reported = Diagnostic::warning(code, "A CA has expired", detail).at(attribute_path.clone());
+                Diagnostic { severity, ..reported }
             }
             SharedWarning::CaExpiresSoon {
                 subject,
@@ -530,8 +531,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                      unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
                      directly."
                 );
-                let said = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
-                Diagnostic { severity, ..said }.at(CLUSTER.tls().client_ca_certificate())
+                let reported = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
+                Diagnostic { severity, ..reported }.at(CLUSTER.tls().client_ca_certificate())
             }
             SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca } => {
                 let detail = format!(

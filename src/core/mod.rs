@@ -1,4 +1,4 @@
-//! All that decides. It does no I/O, so the simulation drives the same code that ships.
+//! All code that makes decisions. This layer does no I/O, so the simulation drives the same code that ships.
 //!
 //! * [`topology`]: servers, networks, and the addresses that each server uses for the others.
 //! * [`membership`]: the next step, from the observed and the desired state.

@@ -1,6 +1,7 @@
 //! etcd's API, over an SSH tunnel to the member's own server.
 //!
-//! Every call has its own time-out, and goes to this one member: there is no balancing, since which member says something matters here.
+//! Every call has its own timeout, and goes to this one member. There is no load balancing, since it matters which
+//! member responds.
 
 mod auth;
 mod auth_revision;
@@ -37,48 +38,48 @@ pub use transport::{ApiTarget, TlsMaterial};
 use crate::host::{Host, Tunnel, remote_text};
 use transport::{AlpnProtocol, Dialer};
 
-/// One member of the cluster, as another or itself lists it.
+/// An entry of etcd's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
-    /// Its name; empty for one that was added and has not started.
+    /// The member's name; empty if it was added and has not started.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Its client URLs; none as long as it has not started.
+    /// The member's client URLs; empty until it has started.
     pub client_urls: Vec<String>,
     pub is_learner: bool,
 }
 
 impl Member {
     pub fn has_started(&self) -> bool {
-        // Not the name: one that was restored from a snapshot has that before its first start.
+        // The name is no evidence: a member that was restored from a snapshot has one before its first start.
         !self.client_urls.is_empty()
     }
 }
 
-/// A member's own status. It answers without a quorum.
+/// The status that a member reports about itself. This needs no quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub member_id: u64,
     pub cluster_id: u64,
-    /// The leader's ID; 0 when it knows none.
+    /// The leader's ID; 0 if the member knows no leader.
     pub leader_id: u64,
     pub raft_term: u64,
     pub raft_index: u64,
     pub raft_applied_index: u64,
-    /// The revision of its keys.
+    /// The revision of the member's key-value store.
     pub revision: i64,
     pub version: String,
-    /// The minor version whose format its data has. etcd tells it from 3.6 on.
+    /// The minor version of the member's storage format. etcd reports it from 3.6 on.
     pub storage_minor: Option<u64>,
-    /// The minor version that the cluster is being downgraded to, likewise.
+    /// The minor version that the cluster is being downgraded to, if any. etcd reports it from 3.6 on.
     pub downgrade_target_minor: Option<u64>,
-    /// Size of the backend in bytes, if it says one that there can be.
+    /// The size of the backend database in bytes. `None` if the reported size is negative.
     pub db_size: Option<u64>,
-    /// Bytes of it that are in use, likewise.
+    /// The bytes of the backend database that are in use. `None` if the reported size is negative.
     pub db_size_in_use: Option<u64>,
     pub is_learner: bool,
-    /// The errors that it reports (no leader, alarms).
+    /// The errors that the member reports, such as no leader or alarms.
     pub errors: Vec<String>,
 }
 
@@ -91,7 +92,7 @@ impl Status {
         self.leader_id == self.member_id
     }
 
-    /// Whether the alarm CORRUPT names this member.
+    /// Whether the CORRUPT alarm is raised for this member.
     pub fn is_corrupt(&self) -> bool {
         let names_it = |error: &String| rejection_reason::is_corrupt_alarm_of_member(error, self.member_id);
         self.errors.iter().any(names_it)
@@ -100,9 +101,9 @@ impl Status {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
-    /// The backend's quota is used up: no writes.
+    /// The backend's quota is used up, so the cluster accepts no writes.
     NoSpace,
-    /// Data differ from other members'.
+    /// The member's data differs from that of the other members.
     Corrupt,
 }
 
@@ -115,31 +116,33 @@ impl std::fmt::Display for Alarm {
     }
 }
 
-/// One member's API. Cheap to clone.
+/// A client for one member's gRPC API. Cheap to clone.
 #[derive(Clone)]
 pub struct MemberApi {
     client: Client,
-    /// For the calls that `client` lacks.
+    /// The raw gRPC channel, for the calls that `client` lacks.
     channel: tonic::transport::Channel,
     dialer: Dialer,
     member_name: String,
-    /// Set once the cluster was seen to have no member of 3.4.
+    /// Set once the cluster is known to have no member that runs etcd 3.4.
     known_newer_than_3_4: Arc<OnceLock<()>>,
 }
 
 impl MemberApi {
-    /// Connects to a member, TLS included.
+    /// Connects to a member, including the TLS handshake.
     ///
     /// # Errors
-    /// [`ApiError`] but `NoLeader` and `Rejected`.
+    ///
+    /// Any [`ApiError`] except `NoLeader` and `Rejected`.
     pub async fn connect(host: &Host, target: &ApiTarget, timeout: Duration) -> Result<Self, ApiError> {
         Self::connect_over_tunnel(None, host, target, timeout).await
     }
 
-    /// The same over a tunnel to the member's client port, if one is open already.
+    /// Connects to a member like [`Self::connect`], but reuses `tunnel` if one to its client port is already open.
     ///
     /// # Errors
-    /// [`ApiError`] but `NoLeader` and `Rejected`.
+    ///
+    /// Any [`ApiError`] except `NoLeader` and `Rejected`.
     pub async fn connect_over_tunnel(
         tunnel: Option<Tunnel>,
         host: &Host,
@@ -200,62 +203,66 @@ impl MemberApi {
         })
     }
 
-    /// The client itself, for what is not wrapped here (leases, locks, watches).
+    /// The underlying `etcd_client` client, for calls that are not wrapped here (leases, locks, watches).
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// The members as this one knows them: its own view, answered without a quorum, and old when it is cut off. [`Self::confirm_quorum`]
-    /// first makes it current.
+    /// Returns the member list as this member knows it. This needs no quorum, so the list is stale if the member is cut
+    /// off. Call [`Self::confirm_quorum`] first to get a current one.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn members(&self, timeout: Duration) -> Result<Vec<Member>, ApiError> {
         let mut client = self.client();
-        let answer = self
+        let response = self
             .call_with_timeout("member list", timeout, client.member_list())
             .await?;
-        Ok(answer.members().iter().map(convert_member).collect())
+        Ok(response.members().iter().map(convert_member).collect())
     }
 
-    /// Asks the member for its status.
+    /// Queries the member's status.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn status(&self, timeout: Duration) -> Result<Status, ApiError> {
         let mut client = self.client();
-        let answer = self.call_with_timeout("status", timeout, client.status()).await?;
-        let header = answer.header();
+        let response = self.call_with_timeout("status", timeout, client.status()).await?;
+        let header = response.header();
         Ok(Status {
             member_id: header.map_or(0, etcd_client::ResponseHeader::member_id),
             cluster_id: header.map_or(0, etcd_client::ResponseHeader::cluster_id),
-            leader_id: answer.leader(),
-            raft_term: answer.raft_term(),
-            raft_index: answer.raft_index(),
-            raft_applied_index: answer.raft_applied_index(),
+            leader_id: response.leader(),
+            raft_term: response.raft_term(),
+            raft_index: response.raft_index(),
+            raft_applied_index: response.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
-            version: remote_text::sanitize_name(answer.version()),
-            storage_minor: versions::parse_minor_version(answer.storage_version()),
-            downgrade_target_minor: answer
+            version: remote_text::sanitize_name(response.version()),
+            storage_minor: versions::parse_minor_version(response.storage_version()),
+            downgrade_target_minor: response
                 .downgrade_info()
                 .filter(|info| info.enabled())
                 .and_then(|info| versions::parse_minor_version(info.target_version())),
-            db_size: u64::try_from(answer.db_size()).ok(),
-            db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),
-            is_learner: answer.is_learner(),
-            errors: remote_text::sanitize_names(answer.errors()),
+            db_size: u64::try_from(response.db_size()).ok(),
+            db_size_in_use: u64::try_from(response.raft_used_db_size()).ok(),
+            is_learner: response.is_learner(),
+            errors: remote_text::sanitize_names(response.errors()),
         })
     }
 
-    /// A linearizable read, as `etcdctl endpoint health` does: it passes only with a leader and a quorum. Learners refuse it.
+    /// Confirms that the member has a leader and a quorum, by a linearizable read as in `etcdctl endpoint health`.
+    /// Learners refuse that read.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn confirm_quorum(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
         // The value of that key, if there is one, stays on the server.
-        let asked = client.get("health", Some(GetOptions::new().with_count_only()));
-        self.call_with_timeout("get", timeout, asked).await.map(drop)
+        let queried = client.get("health", Some(GetOptions::new().with_count_only()));
+        self.call_with_timeout("get", timeout, queried).await.map(drop)
     }
 
     /// Writes a key.
@@ -275,8 +282,8 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn get(&self, key: &str, timeout: Duration) -> Result<Option<Vec<u8>>, ApiError> {
         let mut client = self.client();
-        let answer = self.call_with_timeout("get", timeout, client.get(key, None)).await?;
-        Ok(answer.kvs().first().map(|pair| pair.value().to_vec()))
+        let response = self.call_with_timeout("get", timeout, client.get(key, None)).await?;
+        Ok(response.kvs().first().map(|pair| pair.value().to_vec()))
     }
 
     /// Deletes a key.
@@ -290,21 +297,23 @@ impl MemberApi {
             .map(drop)
     }
 
-    /// Adds a learner and returns it. A time-out may have added it all the same: list the members again and compare peer URLs.
+    /// Adds a learner and returns it. After a timeout it may have been added anyway: list the members again and compare
+    /// peer URLs.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn member_add_learner(&self, peer_urls: &[String], timeout: Duration) -> Result<Member, ApiError> {
         let mut client = self.client();
         let options = MemberAddOptions::new().with_is_learner();
-        let answer = self
+        let response = self
             .call_with_timeout(
                 "member add --learner",
                 timeout,
                 client.member_add(peer_urls, Some(options)),
             )
             .await?;
-        answer.member().map(convert_member).ok_or_else(|| ApiError::Rejected {
+        response.member().map(convert_member).ok_or_else(|| ApiError::Rejected {
             member: self.member_name.clone(),
             call: "member add --learner".to_owned(),
             code: "no member in the answer".to_owned(),
@@ -312,9 +321,10 @@ impl MemberApi {
         })
     }
 
-    /// Gives a learner its vote. Refused as long as it lags behind.
+    /// Promotes a learner to a voter. etcd refuses as long as the learner lags behind.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn member_promote(&self, id: u64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
@@ -362,7 +372,7 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn alarms(&self, timeout: Duration) -> Result<BTreeSet<(u64, Alarm)>, ApiError> {
         let mut client = self.client();
-        let answer = self
+        let response = self
             .call_with_timeout(
                 "alarm list",
                 timeout,
@@ -374,7 +384,7 @@ impl MemberApi {
             AlarmType::Corrupt => Some(Alarm::Corrupt),
             AlarmType::None => None,
         };
-        Ok(answer
+        Ok(response
             .alarms()
             .iter()
             .filter_map(|alarm| Some((alarm.member_id(), alarm_of(alarm.alarm())?)))
@@ -387,9 +397,9 @@ impl MemberApi {
         timeout: Duration,
         asking: impl Future<Output = Result<T, Error>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
-        let answer = async move {
+        let response = async move {
             match tokio::time::timeout(timeout, asking).await {
-                Ok(Ok(answer)) => Ok(answer),
+                Ok(Ok(response)) => Ok(response),
                 Ok(Err(error)) => Err(errors::classify_call_error(
                     self.member_name.clone(),
                     call,
@@ -400,7 +410,7 @@ impl MemberApi {
                 Err(_) => Err(self.timeout_error(call, timeout)),
             }
         };
-        answer.boxed()
+        response.boxed()
     }
 
     fn timeout_error(&self, call: &str, waited: Duration) -> ApiError {

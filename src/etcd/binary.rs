@@ -1,8 +1,10 @@
-//! Which version of etcd a program on a server is, without root running what another user could have put there.
+//! Determines the etcd version of a binary on a server, without root running a file that another user could have put
+//! there.
 
 use crate::host::{Fragment, PRIVILEGE_FUNCTIONS};
 
-/// Shell functions: `version_of`, `version_of_process`, `known_program`, `loose_program`. They need [`PRIVILEGE_FUNCTIONS`](crate::host::PRIVILEGE_FUNCTIONS).
+/// The shell functions `version_of`, `version_of_process`, `known_program` and `loose_program`, which identify an etcd
+/// binary safely. They need [`PRIVILEGE_FUNCTIONS`](crate::host::PRIVILEGE_FUNCTIONS).
 pub const BINARY_VERSION_FUNCTIONS: Fragment = Fragment::functions(include_str!("program.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 #[cfg(test)]
@@ -23,18 +25,19 @@ mod tests {
         }
     }
 
-    /// A program that says that it is etcd, and who ran it, in a folder of root's. It sleeps where it is given nothing to say.
+    /// Installs a fake etcd in a directory of root's. It prints a version whose patch number is the ID of the user that
+    /// ran it. `None` if the test does not run as root.
     fn install_fake_etcd(name: &str) -> Option<(RemoveDirOnDrop, PathBuf)> {
         if !etcd_lab::needs::root_privileges() {
             return None;
         }
-        let folder = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("made");
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).expect("set");
-        let path = folder.join("etcd");
+        let dir = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("made");
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("set");
+        let path = dir.join("etcd");
         fs::write(&path, "#!/bin/sh\necho \"etcd Version: 3.6.$(id -u)\"\n").expect("written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("set");
-        Some((RemoveDirOnDrop(folder), path))
+        Some((RemoveDirOnDrop(dir), path))
     }
 
     fn run_shell_for_stdout(text: &str, argument: &Path) -> String {
@@ -52,33 +55,33 @@ mod tests {
 
     #[test]
     fn a_binary_runs_unprivileged_and_only_if_root_owns_it() {
-        let Some((folder, program)) = install_fake_etcd("asked") else {
+        let Some((dir, program)) = install_fake_etcd("asked") else {
             return;
         };
         assert_eq!(run_shell_for_stdout("version_of \"$1\"", &program), "3.6.65534");
-        fs::write(folder.0.join("etcdctl"), "").expect("written");
+        fs::write(dir.0.join("etcdctl"), "").expect("written");
         assert_eq!(run_shell_for_stdout("loose_program \"$1\"", &program), "");
-        chown(folder.0.join("etcdctl"), Some(65534), None).expect("root may");
+        chown(dir.0.join("etcdctl"), Some(65534), None).expect("root may");
         assert!(run_shell_for_stdout("loose_program \"$1\"", &program).contains("/etcdctl nobody:root"));
-        let ran = folder.0.join("ran");
+        let ran = dir.0.join("ran");
         fs::write(
             &program,
             format!("#!/bin/sh\n: >{}\necho etcd Version: 3.6.1\n", ran.display()),
         )
         .expect("written");
-        fs::set_permissions(&folder.0, fs::Permissions::from_mode(0o777)).expect("set");
+        fs::set_permissions(&dir.0, fs::Permissions::from_mode(0o777)).expect("set");
         assert_eq!(run_shell_for_stdout("version_of \"$1\"", &program), "");
         assert!(!ran.exists(), "it was run");
     }
 
-    /// The process runs as this user, and its file was deleted. Its program must never run as root.
+    /// The process runs as an unprivileged user, and its file was deleted. Its binary must never run as root.
     #[test]
     fn the_binary_of_a_process_runs_as_that_process_user() {
-        let Some((folder, _)) = install_fake_etcd("process") else {
+        let Some((dir, _)) = install_fake_etcd("process") else {
             return;
         };
         for (uid, expected) in [(65534, "65534"), (0, "65534")] {
-            let copy = folder.0.join("sh");
+            let copy = dir.0.join("sh");
             fs::copy("/bin/sh", &copy).expect("copied");
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).expect("set");
             let mut command = Command::new(&copy);
@@ -91,18 +94,18 @@ mod tests {
                 .spawn()
                 .expect("it runs");
             fs::remove_file(&copy).expect("removed");
-            // The shell that the process runs says who runs it, in place of a version.
+            // The shell that the process runs prints who runs it, in place of a version.
             let text = BINARY_VERSION_FUNCTIONS.text().replace("--version", "-c 'id -u'")
                 + "version_said() { cat; }; version_of_process \"$1\"";
             let id = child.id().to_string();
-            let answer = run_shell_for_stdout(&text, Path::new(&id));
+            let response = run_shell_for_stdout(&text, Path::new(&id));
             drop(child.stdin.take());
             child.wait().expect("it ends");
-            assert_eq!(answer, expected, "uid {uid}");
+            assert_eq!(response, expected, "uid {uid}");
         }
     }
 
-    /// The program's leftover processes don't block the script, and its output is bounded.
+    /// The binary's leftover processes don't block the script, and its output is bounded.
     #[test]
     fn the_wait_for_a_binary_is_limited() {
         let Some((_folder, program)) = install_fake_etcd("slow") else {
@@ -122,13 +125,13 @@ mod tests {
         );
     }
 
-    /// Another file of the same size and age is another program.
+    /// A different file with the same size and modification time counts as a different binary.
     #[test]
     fn a_binary_is_cached_until_its_file_changes() {
-        let Some((folder, program)) = install_fake_etcd("known") else {
+        let Some((dir, program)) = install_fake_etcd("known") else {
             return;
         };
-        let run = folder.0.join("runs");
+        let run = dir.0.join("runs");
         let write = |version: &str| {
             let text = format!("#!/bin/sh\necho x >>{}\necho etcd Version: {version}\n", run.display());
             let age = fs::metadata(&program).and_then(|of| of.modified()).expect("there");
@@ -138,7 +141,7 @@ mod tests {
         };
         fs::write(&run, "").expect("written");
         fs::set_permissions(&run, fs::Permissions::from_mode(0o666)).expect("set");
-        let cache = folder.0.join("kept");
+        let cache = dir.0.join("kept");
         let ask = format!("known_program \"$1\" {}; echo \"$version $sum\"", cache.display());
         write("3.6.1");
         let first = run_shell_for_stdout(&ask, &program);
@@ -162,10 +165,10 @@ mod tests {
 
     #[test]
     fn a_skipped_checksum_is_computed_later_and_never_for_another_file() {
-        let Some((folder, program)) = install_fake_etcd("skipped") else {
+        let Some((dir, program)) = install_fake_etcd("skipped") else {
             return;
         };
-        let cache = folder.0.join("cache");
+        let cache = dir.0.join("cache");
         let ask = |skip: &str| {
             let text = format!(
                 "known_program \"$1\" {} {skip}; echo \"$version $sum\"",

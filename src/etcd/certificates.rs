@@ -1,8 +1,8 @@
-//! A cluster's two certificate authorities, the certificates that they issue, and when these must be renewed.
+//! A cluster's two CAs, the certificates that they issue, and when these must be renewed.
 //!
-//! Peers trust an authority of their own, which signs nothing else. From 3.5 on a member shows one certificate to peers
-//! that dial it (its stable name) and another one to peers that it dials, which has no subject alternative name at all:
-//! etcd compares the source address of a connection with the names of the certificate that it shows, and behind NAT
+//! Peers trust a CA of their own, which signs nothing else. From 3.5 on a member presents one certificate (with its
+//! stable name) to peers that dial it, and another one to peers that it dials, which has no subject alternative name at
+//! all: etcd compares the source address of a connection with the names of the presented certificate, and behind NAT
 //! these don't match. A certificate without names is not compared.
 //!
 //! Nothing here reads a clock: the time is an argument.
@@ -29,14 +29,14 @@ pub use parse::{CertificateInfo, are_all_expired, count_certificates, expired_by
 pub use revocation::{Serial, revocation_list};
 
 const CA_LIFETIME: Duration = Duration::days(3650);
-/// How long a client's certificate lives unless something else is asked for.
+/// How long a client's certificate is valid unless the request has another lifetime.
 pub const DEFAULT_LEAF_LIFETIME: Duration = Duration::days(365);
-/// A lifetime that the end of every authority cuts short.
+/// A lifetime longer than that of any CA, so that a certificate with it expires together with its CA.
 pub const LIFETIME_UNTIL_CA_EXPIRES: Duration = Duration::days(200 * 365);
-/// etcd's user that may do everything, where access control is on. It takes a client for the user of its certificate's common name, so this
-/// is the name by which the provider talks to members.
+/// etcd's user with all permissions when authentication is enabled. etcd takes the user from a client certificate's
+/// common name, so the provider's certificates have this name.
 pub const ETCD_ROOT_USER: &str = "root";
-/// How long before its issue a certificate is valid, for servers whose clock is behind.
+/// How far a certificate's validity is backdated, for servers whose clock is behind.
 pub const CLOCK_SKEW_ALLOWANCE: Duration = Duration::hours(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,17 +50,17 @@ pub enum CertificateError {
     NotACa { subject: String },
     #[error("the private key of the CA {subject} can't be read. It must be an unencrypted key in PEM form ({reason})")]
     UnreadableKey {
-        /// The authority's subject.
+        /// The CA's subject.
         subject: String,
         /// The parser's message, which contains nothing of the key.
         reason: String,
     },
-    /// The key belongs to another certificate.
+    /// The private key does not belong to the CA's certificate.
     #[error(
         "the private key does not match the certificate of the CA {subject}. Give the private key that belongs to this certificate"
     )]
     KeyMismatch {
-        /// The authority's subject.
+        /// The CA's subject.
         subject: String,
     },
     #[error(
@@ -70,30 +70,30 @@ pub enum CertificateError {
     ExpiredCa { subject: String, not_after: OffsetDateTime },
     #[error("the certificate of {subject} can't be issued: {reason}")]
     GenerationFailed {
-        /// Its common name.
+        /// The common name of the certificate that could not be generated.
         subject: String,
         reason: String,
     },
 }
 
-/// A private key in PEM form. It isn't shown when it is printed for debugging.
+/// A private key in PEM form. Its `Debug` output hides the key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PrivateKeyPem(String);
 
 impl PrivateKeyPem {
-    /// Takes a text as a private key, however it was saved.
+    /// Wraps the text of a private key, and normalizes the white space that saving or pasting may have changed.
     #[must_use]
     pub fn new(text: String) -> Self {
         Self(normalize_whitespace(&text))
     }
 
-    /// The text, for the one place that writes it to where it belongs.
+    /// The secret PEM text, only for code that has to write or parse the key.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Each block of PEM in the text; none if it has none.
+    /// Splits the text into one key for each PEM block. Empty if it has no such block.
     #[must_use]
     pub fn split_pem_blocks(&self) -> Vec<Self> {
         Pem::iter_from_buffer(self.0.as_bytes())
@@ -109,16 +109,16 @@ impl fmt::Debug for PrivateKeyPem {
     }
 }
 
-/// The purpose of an authority. Each cluster has one of each.
+/// Which of a cluster's two CAs is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaPurpose {
-    /// Members among themselves.
+    /// The CA for connections between members.
     Peers,
-    /// Members and their clients.
+    /// The CA for connections between members and clients.
     Clients,
 }
 
-/// A certificate authority that can sign.
+/// A CA with its private key, so that it can sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ca {
     cert_pem: String,
@@ -127,9 +127,10 @@ pub struct Ca {
 }
 
 impl Ca {
-    /// Makes a new authority (P-256, ten years).
+    /// Generates a new CA (P-256, valid for ten years).
     ///
     /// # Errors
+    ///
     /// [`CertificateError::GenerationFailed`].
     pub fn generate(cluster: &ClusterName, purpose: CaPurpose, now: OffsetDateTime) -> Result<Self, CertificateError> {
         // A common name has 64 characters at most.
@@ -152,11 +153,12 @@ impl Ca {
         })
     }
 
-    /// Takes an authority that was made before, or by the user. Of several certificates in `cert_pem` the first is the
-    /// one that signs.
+    /// Loads an existing CA, the provider's or a user's. If `cert_pem` has several certificates, the first is the one
+    /// that signs.
     ///
     /// # Errors
-    /// [`CertificateError`] if one of the two can't be read, or they don't belong together.
+    ///
+    /// [`CertificateError`] if the certificate or the key can't be read, or they don't match.
     pub fn from_pem(cert_pem: &str, key_pem: &PrivateKeyPem) -> Result<Self, CertificateError> {
         let info = parse(cert_pem)?;
         let subject = info.subject.clone();
@@ -177,17 +179,18 @@ impl Ca {
         })
     }
 
-    /// Whether one of these authorities signed the certificate, and the key is its own. A server may lend anything.
+    /// Whether one of the CAs in the first argument signed `certificate`, and `key` is that certificate's private key.
+    /// A certificate that is borrowed from a server can't be trusted without this check.
     #[must_use]
-    pub fn has_signed_and_key_matches(authorities: &str, certificate: &str, key: &str) -> bool {
+    pub fn has_signed_and_key_matches(cas: &str, certificate: &str, key: &str) -> bool {
         let same_key = |info: CertificateInfo| {
             KeyPair::from_pem(key)
                 .is_ok_and(|key| rcgen::PublicKeyData::subject_public_key_info(&key) == info.public_key)
         };
-        parse(certificate).is_ok_and(same_key) && parse::is_signed_by_any(certificate, authorities)
+        parse(certificate).is_ok_and(same_key) && parse::is_signed_by_any(certificate, cas)
     }
 
-    /// The certificate, for everybody who is to trust it.
+    /// The CA's certificate in PEM, for members and clients to trust.
     #[must_use]
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
@@ -198,9 +201,10 @@ impl Ca {
         &self.key_pem
     }
 
-    /// Signs a new certificate with a new key (P-256). It doesn't outlive the authority.
+    /// Issues a certificate with a new key (P-256). It expires with the CA at the latest.
     ///
     /// # Errors
+    ///
     /// [`CertificateError::ExpiredCa`] or [`CertificateError::GenerationFailed`].
     pub fn issue(&self, request: &LeafRequest, now: OffsetDateTime) -> Result<LeafCertificate, CertificateError> {
         if self.info.not_after <= now {
@@ -246,21 +250,21 @@ pub struct LeafCertificate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafRequest {
     pub common_name: String,
-    /// Names that it is valid for; sorted.
+    /// The DNS names that the certificate is to be valid for; sorted.
     pub dns_names: Vec<String>,
-    /// Addresses that it is valid for; sorted.
+    /// The IP addresses that the certificate is to be valid for; sorted.
     pub ip_addresses: Vec<IpAddr>,
-    /// Whether it may be shown by who is dialled.
+    /// Whether a TLS server may present the certificate (extended key usage `serverAuth`).
     pub server_auth: bool,
-    /// Whether it may be shown by who dials.
+    /// Whether a TLS client may present the certificate (extended key usage `clientAuth`).
     pub client_auth: bool,
-    /// How long it is valid from its issue.
+    /// How long the certificate is valid from its issue.
     pub lifetime: Duration,
 }
 
 impl LeafRequest {
-    /// The certificate for incoming peer connections, with the member's stable name. etcd 3.4 uses it for outgoing connections too, so there it lists
-    /// every possible source address.
+    /// The certificate for incoming peer connections, with the member's stable name. etcd 3.4 uses it for outgoing
+    /// connections too, so there it lists every possible source address.
     #[must_use]
     pub fn for_incoming_peers(server: &Server, domain: &Domain, minor: MinorVersion) -> Self {
         let both = minor < MinorVersion::V3_5;
@@ -281,13 +285,15 @@ impl LeafRequest {
         .with_names_sorted()
     }
 
-    /// The certificate for outgoing peer connections, from 3.5 on. It has no names, so the source address doesn't matter.
+    /// The certificate for outgoing peer connections, from 3.5 on. It has no names, so the source address doesn't
+    /// matter.
     #[must_use]
     pub fn for_outgoing_peers(member: &ServerName) -> Self {
         Self::for_client(member.as_str())
     }
 
-    /// The certificate that a member shows to its clients. It dials itself too (etcd's gateway from HTTP to gRPC), so it is for both directions.
+    /// The certificate that a member presents to its clients. The member also dials itself (etcd's gateway from HTTP to
+    /// gRPC), so it is valid for both directions.
     #[must_use]
     pub fn for_serving_clients(server: &Server, domain: &Domain) -> Self {
         let mut ip_addresses = vec![
@@ -322,7 +328,7 @@ impl LeafRequest {
         }
     }
 
-    /// The same, valid for these hosts too, names or addresses.
+    /// Adds these DNS names or IP addresses to those that the certificate is to be valid for.
     #[must_use]
     pub fn with_extra_hosts(mut self, hosts: &[String]) -> Self {
         for host in hosts {
@@ -364,7 +370,7 @@ pub enum RenewalReason {
     SignedByOtherCa {
         issuer: String,
     },
-    /// It names something else than it should, or is for another use.
+    /// The certificate's names or key usages differ from the requested ones.
     NamesOrUsagesDiffer,
 }
 
@@ -381,18 +387,19 @@ impl fmt::Display for RenewalReason {
     }
 }
 
-/// Whether a certificate that is good otherwise was issued for another time than `lifetime`.
+/// Whether a certificate was issued for a different lifetime than `lifetime`. One that the CA's expiry cuts short does
+/// not differ.
 #[must_use]
 pub fn has_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
-    let wanted = (info.not_before + CLOCK_SKEW_ALLOWANCE)
+    let desired = (info.not_before + CLOCK_SKEW_ALLOWANCE)
         .saturating_add(lifetime)
         .min(ca.not_after);
-    (info.not_after - wanted).abs() > Duration::MINUTE
+    (info.not_after - desired).abs() > Duration::MINUTE
 }
 
-/// Whether a certificate must be issued again, and why: it isn't what `request` asks for, `ca` didn't sign it, or it
-/// ends within `window` from `now`. One that lives as long as its authority is not renewed early: that would win
-/// nothing.
+/// Why a certificate must be issued again, or `None` if it need not be: it differs from `request`, `ca` didn't sign it,
+/// or it expires within `window` from `now`. One that expires with its CA is not renewed early, since a new one would
+/// not last longer.
 #[must_use]
 pub fn needs_renewal(
     info: &CertificateInfo,
@@ -417,7 +424,7 @@ pub fn needs_renewal(
     if !same {
         return Some(RenewalReason::NamesOrUsagesDiffer);
     }
-    // A lifetime shorter than the window must not mean a new certificate at every look.
+    // A lifetime shorter than the window must not cause a new certificate at every check.
     let window = window.min(request.lifetime / 2);
     if not_after - now < window && not_after < ca.not_after {
         return Some(RenewalReason::Expiring { not_after });

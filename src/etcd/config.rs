@@ -21,36 +21,37 @@ pub use read_back::{extra_options, option_as_flag_value};
 use super::version::{MinorVersion, Version};
 use crate::host::Fragment;
 
-/// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`.
+/// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`,
+/// which read values and the data directory from a member's configuration file.
 pub const READ_CONFIG_FUNCTIONS: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
 
 /// The option of etcd that limits the size of its database.
 pub const QUOTA_OPTION: &str = "quota-backend-bytes";
 
-/// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
+/// The quota in bytes that a value of [`QUOTA_OPTION`] results in. etcd uses 2 GiB if it is unset or 0.
 #[must_use]
 pub fn effective_quota_bytes(option: Option<&str>) -> u64 {
     let bytes = option.and_then(|text| text.parse().ok());
     bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
 }
 
-/// The certificates and the trusted authority for peer connections. Paths on the server.
+/// The paths on the server of the certificates, keys and trusted CA for peer connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTls {
-    /// The certificate that the member shows to peers who dial it.
+    /// The certificate that the member presents to peers that dial it.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// The certificate without names that the member shows to peers that it dials. Not read before 3.5, where the
-    /// member shows `cert_file` in both directions.
+    /// The certificate without names that the member presents to peers that it dials. Not read before 3.5, where the
+    /// member presents `cert_file` in both directions.
     pub client_cert_file: PathBuf,
     pub client_key_file: PathBuf,
     pub trusted_ca_file: PathBuf,
 }
 
-/// The certificate and the trusted authority for client connections. Paths on the server.
+/// The paths on the server of the certificate, key and trusted CA for client connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
-    /// The certificate that the member shows to clients.
+    /// The certificate that the member presents to clients.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
     pub trusted_ca_file: PathBuf,
@@ -61,35 +62,36 @@ pub struct ClientTls {
 pub struct MemberConfig {
     pub name: String,
     pub data_dir: PathBuf,
-    /// The URLs that it listens on for peers; hosts must be IP addresses.
+    /// The URLs that the member listens on for peers; hosts must be IP addresses.
     pub listen_peer_urls: Vec<String>,
-    /// The URLs that it listens on for clients; hosts must be IP addresses or `localhost`.
+    /// The URLs that the member listens on for clients; hosts must be IP addresses or `localhost`.
     pub listen_client_urls: Vec<String>,
-    /// The peer URLs that it tells the cluster: the stable name, the same text everywhere.
+    /// The peer URLs that the member advertises to the cluster. They have its stable name, and so are the same text on
+    /// every server.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// The client URLs that it tells clients.
+    /// The client URLs that the member advertises.
     pub advertise_client_urls: Vec<String>,
     pub initial_cluster: String,
-    /// Whether the member founds a cluster or belongs to one.
+    /// Whether the member bootstraps a new cluster or belongs to an existing one.
     pub initial_cluster_state: InitialClusterState,
     pub initial_cluster_token: String,
-    /// TLS between peers; none: plain text.
+    /// The TLS files for peer connections; `None` for plain text.
     pub peer_tls: Option<PeerTls>,
-    /// TLS towards clients; none: plain text.
+    /// The TLS files for client connections; `None` for plain text.
     pub client_tls: Option<ClientTls>,
-    /// The list of certificates that are accepted no more, if there is one.
+    /// The path of the certificate revocation list, if there is one.
     pub crl_file: Option<PathBuf>,
     /// Milliseconds between the leader's heartbeats.
     pub heartbeat_interval_ms: u32,
     /// Milliseconds without a heartbeat after which a follower starts an election.
     pub election_timeout_ms: u32,
-    /// Further options by etcd's name, as the user wrote them.
+    /// The user's additional options, by etcd's names, with their values as written.
     pub extra_options: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitialClusterState {
-    /// The member founds the cluster together with the others.
+    /// The member bootstraps the cluster together with the other initial members.
     New,
     Existing,
 }
@@ -106,14 +108,14 @@ impl InitialClusterState {
 /// A configuration that etcd wouldn't start with, or wouldn't obey.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// etcd refuses to listen on names.
+    /// A listen URL has a host name, but etcd listens only on IP addresses.
     #[error("{option} has {url:?}: etcd can listen only on IP addresses")]
     ListenUrlNotAnAddress {
         /// etcd's name of the option.
         option: &'static str,
         url: String,
     },
-    /// etcd's own limits on the two.
+    /// The heartbeat interval and the election timeout violate etcd's limits.
     #[error(
         "election_timeout is {election_ms} ms and heartbeat_interval {heartbeat_ms} ms. The heartbeat must be at least 1 ms. The election timeout \
          must be at least five heartbeats, and at most 50000 ms"
@@ -123,9 +125,10 @@ pub enum ConfigError {
     InvalidOption(#[from] OptionError),
 }
 
-/// Checks the two intervals against etcd's limits (`embed/config.go`, `Validate`).
+/// Checks the heartbeat interval and the election timeout against etcd's limits (`embed/config.go`, `Validate`).
 ///
 /// # Errors
+///
 /// [`ConfigError::InvalidRaftTiming`].
 pub fn check_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigError> {
     let fits = heartbeat_ms >= 1 && u64::from(election_ms) >= 5 * u64::from(heartbeat_ms) && election_ms <= 50_000;
@@ -138,10 +141,11 @@ pub fn check_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigErr
     })
 }
 
-/// The text of the configuration file for this version: the same input always gives the same bytes.
+/// Renders a member's configuration file for this etcd version. The same input always gives the same bytes.
 ///
 /// # Errors
-/// All [`ConfigError`]s that there are.
+///
+/// Every [`ConfigError`] that the configuration has.
 pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<ConfigError>> {
     let mut errors = Vec::new();
     for (option, urls) in [
@@ -190,8 +194,8 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     if let Some(tls) = &config.client_tls {
         file.put_section("client-transport-security", client_security_section(tls));
     }
-    // There is no option for it in the file. But etcd reads into the structure that its flags are kept in too, and this is that structure's
-    // name (seen with 3.4 to 3.7).
+    // There is no option for it in the file. But etcd reads into the structure that its flags are kept in too, and this
+    // is that structure's name (seen with 3.4 to 3.7).
     if let Some(revoked) = &config.crl_file {
         for side in ["ClientTLSInfo", "PeerTLSInfo"] {
             file.put_section(side, vec![("CRLFile", path_to_value(revoked))]);
@@ -221,8 +225,9 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     ))
 }
 
-/// The file's lines, in the order in which they are put. Every text is in quotes: etcd reads YAML 1.1, where a plain `no` is false, `on` is true
-/// and `2001-01-01` a date, so that a member of such a name would be called something else. YAML writers of 1.2 don't quote these.
+/// Collects the lines of etcd's configuration file in order. Every string is quoted: etcd reads YAML 1.1, where a plain
+/// `no` is false, `on` is true and `2001-01-01` a date, which would change a member's name. Libraries that write YAML
+/// 1.2 don't quote these.
 struct YamlWriter(Vec<String>);
 
 type Section = Vec<(&'static str, Value)>;
@@ -245,7 +250,8 @@ impl YamlWriter {
     }
 }
 
-/// JSON's strings, numbers and booleans mean the same in YAML 1.1.
+/// Formats `key: value` as one line. The value is written as JSON, whose strings, numbers and booleans mean the same in
+/// YAML 1.1.
 fn yaml_line(key: &str, value: &Value) -> String {
     match value {
         Value::Array(entries) => {
@@ -258,12 +264,15 @@ fn yaml_line(key: &str, value: &Value) -> String {
 
 pub const FEATURE_GATES_OPTION: &str = "feature-gates";
 const COMPACTION_MODE_OPTION: &str = "auto-compaction-mode";
-/// The comment tells an import that the user has not set the mode.
+/// The line that sets the compaction mode if the user gave only a retention. By its YAML comment an import knows that
+/// the user did not set the mode.
 const IMPLIED_COMPACTION_MODE_LINE: &str = "auto-compaction-mode: \"periodic\" # the default\n";
-/// etcd 3.4 serves its JSON gateway by default only if flags configure it.
+/// The option that enables etcd's JSON gateway. In etcd 3.4 it is on by default only with flags, and not with a
+/// configuration file.
 pub const GRPC_GATEWAY_OPTION: &str = "enable-grpc-gateway";
 
-/// Before 3.6, only the flag for the mode has a default. With a retention alone in its file, etcd exits or never compacts.
+/// Whether the user set a compaction retention without a mode, for an etcd older than 3.6. There only the flag for the
+/// mode has a default, so with such a file etcd exits or never compacts.
 fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
     let given = |key: &str| extra.get(key).map_or("", String::as_str);
     minor < MinorVersion::V3_6
@@ -271,7 +280,7 @@ fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) 
         && !["", "0"].contains(&given("auto-compaction-retention"))
 }
 
-/// Our defaults that differ from etcd's. The user's options win.
+/// The provider's default options that differ from etcd's. The user's options override them.
 fn provider_defaults(minor: MinorVersion) -> Vec<(&'static str, Value)> {
     match minor {
         // Off by default there: without pre-vote a member that comes back from a partition makes the leader step down.
@@ -299,7 +308,7 @@ pub fn default_option(key: &str, version: &Version) -> Option<Value> {
     ours.into_iter().find(|(ours, _)| *ours == key).map(|(_, value)| value)
 }
 
-/// The user's gates and those of ours that the user didn't set, sorted.
+/// Merges the user's feature gates with the provider's defaults, sorted by name. The user's settings win.
 fn merge_feature_gates(given: &Value, ours: &Value) -> Value {
     let mut gates = BTreeMap::new();
     for text in [ours, given].into_iter().filter_map(Value::as_str) {
@@ -341,7 +350,7 @@ fn path_to_value(path: &std::path::Path) -> Value {
     path.to_string_lossy().into_owned().into()
 }
 
-/// etcd's `checkBindURLs`, without the unix sockets that we never listen on.
+/// Whether etcd can listen on this URL: etcd's `checkBindURLs`, without the Unix sockets that the provider never uses.
 fn is_bindable(url: &str) -> bool {
     let Some(authority) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
         return false;

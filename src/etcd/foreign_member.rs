@@ -1,4 +1,4 @@
-//! A member whose service this provider did not install: its settings, and the obstacles to adopting it.
+//! A member whose service this provider did not install: its settings, and what prevents its adoption.
 
 mod process_options;
 
@@ -11,28 +11,27 @@ use super::config::option_table::find_option;
 use super::config::{FEATURE_GATES_OPTION, check_option, default_option, option_reservation};
 use super::version::{MinorVersion, Version};
 
-/// A member of a cluster that was made by other means.
+/// The settings of a member that this provider did not install, as needed to adopt it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignMember {
-    /// Its data directory, relative to its working directory if it is not absolute.
+    /// The member's data directory, relative to its working directory if it is not absolute.
     pub data_dir: String,
     /// Whether peers and clients use TLS.
     pub uses_tls: bool,
     pub listen_peer_urls: Vec<ListenUrl>,
     pub listen_client_urls: Vec<ListenUrl>,
-    /// Milliseconds.
     pub heartbeat_interval_ms: u32,
-    /// Milliseconds.
     pub election_timeout_ms: u32,
-    /// The certificates whose keys sign those of peers and of clients, and what it shows to clients; empty without TLS.
+    /// The paths of the member's two CA certificates, and of the certificate that it presents to clients; empty without
+    /// TLS.
     pub certificates: CertificateFiles,
-    /// Its other options, as the attribute `config` has them.
+    /// The member's remaining options, in the form of the attribute `config`.
     pub config: BTreeMap<String, String>,
-    /// The options that `config` does not need: etcd ignores them, or the provider sets them in another form.
+    /// The names of options that `config` does not need: etcd ignores them, or the provider sets them in another form.
     pub dropped_options: Vec<String>,
     /// Whether etcd takes the common name of a client's certificate for its user.
     pub client_cert_auth: bool,
-    /// The files with its lists of revoked certificates.
+    /// The paths of the member's certificate revocation lists.
     pub revocation_lists: Vec<String>,
 }
 
@@ -40,9 +39,9 @@ pub struct ForeignMember {
 pub struct CertificateFiles {
     pub peer_ca_file: String,
     pub client_ca_file: String,
-    /// The certificate that it shows to clients.
+    /// The path of the certificate that the member presents to clients.
     pub cert_file: String,
-    /// The key of that.
+    /// The path of the private key for `cert_file`.
     pub key_file: String,
 }
 
@@ -54,7 +53,7 @@ pub struct ListenUrl {
 }
 
 impl ListenUrl {
-    /// Takes a URL apart as etcd writes it: with a port, and without a path.
+    /// Parses a URL as etcd writes it: with a port, and without a path. `None` if it is malformed.
     #[must_use]
     pub fn parse(url: &str) -> Option<Self> {
         let (scheme, place) = url.trim().split_once("://")?;
@@ -70,13 +69,14 @@ impl ListenUrl {
         })
     }
 
-    /// The host, if it is an address.
+    /// The URL's host as an IP address. `None` if it is a name.
     #[must_use]
     pub fn ip_address(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// Whether who listens here is reached at one of these addresses of the machine's.
+    /// Whether a listener at this URL is reachable on its own machine: at loopback, or at one of the machine's
+    /// `addresses`.
     #[must_use]
     pub fn is_reachable_at(&self, addresses: &[IpAddr]) -> bool {
         match self.ip_address() {
@@ -90,7 +90,7 @@ impl ListenUrl {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "adoption-")]
 pub enum AdoptionBlocker {
-    /// It is not said, or not said well, where it listens.
+    /// A listen option is not a list of URLs with ports that all have the same scheme.
     #[error(
         "{option} is {value:?}, which is not a list of URLs with ports that are all http or all https. Correct that option in the member's current \
          configuration, and restart the member before you adopt it"
@@ -103,19 +103,19 @@ pub enum AdoptionBlocker {
     )]
     #[strum(serialize = "plain-client-url")]
     PlaintextClientUrl { plaintext_urls: String },
-    /// One with TLS, the other one without.
+    /// The member uses TLS for peers but not for clients, or the reverse.
     #[error(
         "{} are served with TLS and {} without. This provider uses TLS for both or for neither. First enable or disable TLS for both, one member at a time",
         .side_with_tls, .side_without_tls
     )]
     #[strum(serialize = "partial-tls")]
     TlsOnOneSideOnly {
-        /// The side that has TLS.
+        /// "peers" or "clients", whichever uses TLS.
         side_with_tls: &'static str,
-        /// The side that has none.
+        /// "peers" or "clients", whichever does not use TLS.
         side_without_tls: &'static str,
     },
-    /// TLS that is not mutual, or not by files.
+    /// The member uses TLS, but not mutual TLS with certificates from files: this option is not set.
     #[error(
         "{option} is not set: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs a certificate \
          and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way{}",
@@ -123,14 +123,14 @@ pub enum AdoptionBlocker {
     )]
     #[strum(serialize = "unsupported-tls")]
     MissingTlsOption { option: &'static str },
-    /// A number that is none.
+    /// A timing option is not a number of milliseconds.
     #[error(
         "{option} is {value:?}, which is not a number of milliseconds. Correct that option in the member's current configuration, and restart the member \
          before you adopt it"
     )]
     #[strum(serialize = "invalid-timing")]
     InvalidMilliseconds { option: &'static str, value: String },
-    /// An option of which nothing could be adopted.
+    /// The member runs with an option that the provider can't carry over.
     #[error("the member is started with {option}={value}, which can't be adopted: {reason}{}", advice_to_remove_option(.option, .value))]
     #[strum(serialize = "unsupported-option")]
     UnsupportedOption {
@@ -140,7 +140,8 @@ pub enum AdoptionBlocker {
     },
 }
 
-/// Options that the provider adopts in another form, or sets itself. `strict-reconfig-check` comes on.
+/// Options that the provider adopts in another form, or sets itself. An adoption always enables
+/// `strict-reconfig-check`.
 const OPTIONS_HANDLED_BY_PROVIDER: &[&str] = &[
     "name",
     "data-dir",
@@ -179,9 +180,10 @@ impl ForeignMember {
     /// Describes the member that runs with these options and etcd's defaults (`embed/config.go`, `NewConfig`).
     ///
     /// # Errors
-    /// All obstacles to adopting it.
+    ///
+    /// Every reason why the member can't be adopted.
     pub fn from_options(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
         let mut urls = |key: &'static str, default: &str| {
             let value = option(key, default);
@@ -190,13 +192,13 @@ impl ForeignMember {
                 Some(urls) if urls.iter().all(|url| url.is_https == urls[0].is_https) => urls,
                 Some(_) if key == "listen-client-urls" => {
                     let plain: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
-                    obstacles.push(AdoptionBlocker::PlaintextClientUrl {
+                    blockers.push(AdoptionBlocker::PlaintextClientUrl {
                         plaintext_urls: plain.join(", "),
                     });
                     Vec::new()
                 }
                 _ => {
-                    obstacles.push(AdoptionBlocker::InvalidListenUrls { option: key, value });
+                    blockers.push(AdoptionBlocker::InvalidListenUrls { option: key, value });
                     Vec::new()
                 }
             }
@@ -206,7 +208,7 @@ impl ForeignMember {
         let mut milliseconds = |key: &'static str, default: &str| {
             let value = option(key, default);
             value.parse().unwrap_or_else(|_| {
-                obstacles.push(AdoptionBlocker::InvalidMilliseconds { option: key, value });
+                blockers.push(AdoptionBlocker::InvalidMilliseconds { option: key, value });
                 0
             })
         };
@@ -220,7 +222,7 @@ impl ForeignMember {
             } else {
                 ("clients", "peers")
             };
-            obstacles.push(AdoptionBlocker::TlsOnOneSideOnly {
+            blockers.push(AdoptionBlocker::TlsOnOneSideOnly {
                 side_with_tls,
                 side_without_tls,
             });
@@ -230,7 +232,7 @@ impl ForeignMember {
             // With a trusted CA, etcd demands client certificates even if client-cert-auth is off.
             let mut file = |key: &'static str| {
                 if !options.contains_key(key) {
-                    obstacles.push(AdoptionBlocker::MissingTlsOption { option: key });
+                    blockers.push(AdoptionBlocker::MissingTlsOption { option: key });
                 }
                 option(key, "")
             };
@@ -242,9 +244,9 @@ impl ForeignMember {
             };
             file("peer-cert-file");
         }
-        let (config, dropped_options) = options_for_config_attribute(options, version, &mut obstacles);
-        if !obstacles.is_empty() {
-            return Err(obstacles);
+        let (config, dropped_options) = options_for_config_attribute(options, version, &mut blockers);
+        if !blockers.is_empty() {
+            return Err(blockers);
         }
         Ok(Self {
             data_dir: option("data-dir", &format!("{}.etcd", option("name", "default"))),
@@ -265,11 +267,12 @@ impl ForeignMember {
     }
 }
 
-/// The options for the attribute `config`, and the names of those that became a feature gate which the provider sets anyway.
+/// Selects the options that go into the attribute `config`. Also returns the names of those that became a feature gate
+/// which the provider sets anyway. Options that can't be adopted are added to the list of blockers.
 fn options_for_config_attribute(
     options: &Options,
     version: &Version,
-    obstacles: &mut Vec<AdoptionBlocker>,
+    blockers: &mut Vec<AdoptionBlocker>,
 ) -> (Options, Vec<String>) {
     let (mut config, mut dropped, mut gates) = (Options::new(), Vec::new(), Vec::new());
     let our_gates = default_option(FEATURE_GATES_OPTION, version).unwrap_or_default();
@@ -298,7 +301,7 @@ fn options_for_config_attribute(
             None => check_option(key, value, version).map_err(|error| error.to_string()),
         };
         match checked {
-            Err(reason) => obstacles.push(AdoptionBlocker::UnsupportedOption {
+            Err(reason) => blockers.push(AdoptionBlocker::UnsupportedOption {
                 option: key.clone(),
                 value: value.clone(),
                 reason,
@@ -314,7 +317,8 @@ fn options_for_config_attribute(
     (config, dropped)
 }
 
-/// The step that removes an option before the member is adopted, as the end of a sentence and one more.
+/// Advice on how to remove this option before the adoption, to be appended to a sentence: it begins with that
+/// sentence's period. Empty if another error gives the advice.
 fn advice_to_remove_option(option: &str, value: &str) -> String {
     match option {
         // Without its log it would not start.
@@ -327,12 +331,12 @@ fn advice_to_remove_option(option: &str, value: &str) -> String {
     }
 }
 
-/// Whether it is set, and to what it is anyway.
+/// Whether this option changes nothing for a member: it has its default value, or belongs to etcd's old proxy mode.
 fn has_no_effect(key: &str, value: &str) -> bool {
     match key {
         "proxy" => value == "off",
         "force-new-cluster" | "auto-tls" | "peer-auto-tls" => value == "false",
-        // Of the old proxy, which it is not.
+        // These options apply only to etcd's old proxy mode, which a member does not run in.
         _ => key.starts_with("proxy-"),
     }
 }
@@ -351,7 +355,7 @@ mod tests {
     fn foreign_member_from(text: &str) -> Result<ForeignMember, Vec<String>> {
         let version = Version::parse("3.5.30").unwrap();
         ForeignMember::from_options(&parse_options(text), &version)
-            .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect())
+            .map_err(|blockers| blockers.iter().map(ToString::to_string).collect())
     }
 
     #[test]
@@ -399,23 +403,25 @@ mod tests {
 
     #[test]
     fn each_adoption_blocker_is_reported() {
-        let said = |text: &str| foreign_member_from(text).unwrap_err().join("\n");
-        assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
-        assert!(said("discovery=https://d/1").contains("discovery=https://d/1"));
-        assert!(said("proxy=on").contains("proxy=on"));
-        assert!(said("peer-auto-tls=true").contains("peer-auto-tls=true"));
-        assert!(said("no-such=1").contains("no-such=1"));
-        let half = said("listen-peer-urls=https://10.0.0.11:2380 peer-client-cert-auth=true");
+        let reported = |text: &str| foreign_member_from(text).unwrap_err().join("\n");
+        assert!(
+            reported("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log")
+        );
+        assert!(reported("discovery=https://d/1").contains("discovery=https://d/1"));
+        assert!(reported("proxy=on").contains("proxy=on"));
+        assert!(reported("peer-auto-tls=true").contains("peer-auto-tls=true"));
+        assert!(reported("no-such=1").contains("no-such=1"));
+        let half = reported("listen-peer-urls=https://10.0.0.11:2380 peer-client-cert-auth=true");
         assert!(half.contains("peers are served with TLS and clients without"), "{half}");
         assert!(half.contains("peer-trusted-ca-file is not set"), "{half}");
         assert!(half.contains("needs a short outage"), "{half}");
-        assert!(said("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
-        assert!(said("listen-peer-urls=http://192.0.2.1:1,https://192.0.2.1:2").contains("all http or all https"));
+        assert!(reported("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
+        assert!(reported("listen-peer-urls=http://192.0.2.1:1,https://192.0.2.1:2").contains("all http or all https"));
         assert!(
-            said("listen-client-urls=https://192.0.2.1:2,http://127.0.0.1:2")
+            reported("listen-client-urls=https://192.0.2.1:2,http://127.0.0.1:2")
                 .contains("without TLS, at http://127.0.0.1:2.")
         );
-        assert!(said("heartbeat-interval=1s").contains("not a number of milliseconds"));
+        assert!(reported("heartbeat-interval=1s").contains("not a number of milliseconds"));
     }
 
     #[test]

@@ -33,10 +33,11 @@ pub struct PathError {
 }
 
 impl ServerPath {
-    /// Takes a path; a slash at its end is cut off.
+    /// Parses and validates a path; a trailing slash is removed.
     ///
     /// # Errors
-    /// [`PathError`] if it isn't absolute, has `.` or `..` in it, or characters that mean something to a shell or to
+    ///
+    /// [`PathError`] if it isn't absolute, has `.` or `..` in it, or has characters that are special to a shell or to
     /// systemd.
     pub fn parse(text: &str) -> Result<Self, PathError> {
         let bad = |reason| PathError {
@@ -65,22 +66,23 @@ impl ServerPath {
         &self.0
     }
 
-    /// A path below this one; `name` is ours, never the user's.
+    /// A path below this one. `name` is not validated, so it must never come from the user.
     pub(super) fn join(&self, name: &str) -> Self {
         Self(format!("{}/{name}", self.0))
     }
 
-    /// Whether it is this folder, or in it.
-    pub(super) fn is_within(&self, folder: &str) -> bool {
-        Path::new(&self.0).starts_with(folder)
+    /// Whether this path is the given directory, or inside it.
+    pub(super) fn is_within(&self, dir: &str) -> bool {
+        Path::new(&self.0).starts_with(dir)
     }
 
-    /// Whether the system as a whole uses it.
+    /// Whether this path is a directory of the system as a whole, such as `/var/lib`.
     pub(super) fn is_system_dir(&self) -> bool {
         SYSTEM_DIRS.contains(&self.as_str())
     }
 
-    /// Whether services of ours see it.
+    /// Returns an error if the sandbox of the provider's services hides this path, or the path does not survive a
+    /// reboot.
     pub(super) fn check_visible_to_services(&self) -> Result<(), PathError> {
         check_not_hidden(self)
     }
@@ -104,21 +106,22 @@ impl From<&ServerPath> for PathBuf {
     }
 }
 
-/// Folders that the service unit hides from the member, or that don't outlive a reboot.
+/// Directories that the service unit hides from the member, or that don't survive a reboot.
 const HIDDEN_OR_VOLATILE_DIRS: &[&str] = &[
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/dev", "/proc", "/sys",
 ];
-/// The folder that the service unit hides, if this path is below one of those: nothing in it can be run there.
+/// The directory that contains `path` and that the service unit hides, if there is one. The service can't run a binary
+/// from there.
 #[must_use]
 pub fn hidden_ancestor_dir(path: &str) -> Option<&'static str> {
     let hidden = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev"];
-    hidden.into_iter().find(|folder| {
-        let below = path.strip_prefix(folder);
+    hidden.into_iter().find(|dir| {
+        let below = path.strip_prefix(dir);
         below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
 }
 
-/// Folders that belong to the system as a whole: as a data directory they would be given to etcd's user.
+/// Directories of the system as a whole. They can't be a data directory, which is given to etcd's user.
 const SYSTEM_DIRS: &[&str] = &[
     "/bin",
     "/boot",
@@ -138,10 +141,10 @@ const SYSTEM_DIRS: &[&str] = &[
     "/var/lib/etcd",
 ];
 
-/// The directory that packages and other installers of etcd take for their own.
+/// The data directory that packages and other installers of etcd treat as their own.
 pub const PACKAGE_DATA_DIR: &str = "/var/lib/etcd";
 
-/// A data directory that belongs to no other installation of etcd.
+/// A data directory for the cluster that is outside the directories of other etcd installations.
 #[must_use]
 pub fn data_dir_outside_package(cluster: &str) -> String {
     format!("/var/lib/etcd-members/{cluster}")
@@ -160,7 +163,7 @@ impl Layout {
     /// The layout of a cluster's member; `data_dir` is `/var/lib/etcd/<cluster>` unless the user chose another.
     ///
     /// # Errors
-    /// [`PathError`] if the data directory can't be one.
+    /// [`PathError`] if the path is not usable as a data directory.
     pub fn new(cluster: &ClusterName, data_dir: Option<&str>) -> Result<Self, PathError> {
         let data = match data_dir {
             None => ServerPath(format!("/var/lib/etcd/{cluster}")),
@@ -200,8 +203,8 @@ impl Layout {
         ServerPath(unit_path(&self.unit_name()))
     }
 
-    /// The system user, and its group: `etcd-<cluster>`, cut where that is too long, with a piece of a hash so that two
-    /// long names stay two.
+    /// The name of the member's system user and group: `etcd-<cluster>`. If that is too long, it is truncated and ends
+    /// in a short hash, so that different clusters keep different names.
     #[must_use]
     pub fn user_name(&self) -> String {
         let name = format!("etcd-{}", self.cluster);
@@ -212,7 +215,7 @@ impl Layout {
         format!("{}-{hash}", &name[..USER_NAME_MAX - hash.len() - 1])
     }
 
-    /// The folder of all configuration: `root:<group>`, 0750.
+    /// The directory with all of the member's configuration: `root:<group>`, 0750.
     #[must_use]
     pub fn etc_dir(&self) -> &ServerPath {
         &self.etc_dir
@@ -224,79 +227,88 @@ impl Layout {
         &self.data_dir
     }
 
-    /// The runtime folder that systemd makes at each start.
+    /// The runtime directory that systemd creates at each start.
     #[must_use]
     pub fn run_dir(&self) -> &ServerPath {
         &self.run_dir
     }
 
-    /// The standing configuration: the asymmetric initial cluster, `existing`. `root:<group>`, 0640.
+    /// The member's regular configuration file, with this server's view of the initial cluster and the state
+    /// `existing`. `root:<group>`, 0640.
     #[must_use]
     pub fn config_file(&self) -> ServerPath {
         self.etc_dir.join("etcd.yaml")
     }
 
-    /// The configuration for a founder's first start: peers by name, and the state `new`. `root:<group>`, 0640.
+    /// The configuration for an initial member's first start: peers by name, and the state `new`. `root:<group>`, 0640.
     #[must_use]
     pub fn bootstrap_config_file(&self) -> ServerPath {
         self.etc_dir.join("founding.yaml")
     }
 
-    /// When the cluster was founded empty, in RFC 3339. Snapshots from before are those of an earlier cluster. `root:<group>`, 0644.
+    /// The file that records when the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an
+    /// earlier cluster. `root:<group>`, 0644.
     #[must_use]
     pub fn bootstrapped_empty_at_file(&self) -> ServerPath {
         self.etc_dir.join("founded-empty")
     }
 
-    /// The configuration for a joining member's first start: the current members, and the state `existing`. `root:<group>`, 0640.
+    /// The configuration for a joining member's first start: the current members, and the state `existing`.
+    /// `root:<group>`, 0640.
     #[must_use]
     pub fn join_config_file(&self) -> ServerPath {
         self.etc_dir.join("joining.yaml")
     }
 
-    /// Whether this is a certificate of the member's, a key, or the list of certificates that are accepted no more.
+    /// Whether this path is one of the member's certificates or keys, or its revocation list.
     #[must_use]
     pub fn is_pki_file(&self, path: &str) -> bool {
         path == self.crl_file().as_str() || path.starts_with(&format!("{}/", self.pki_dir()))
     }
 
-    /// The new configuration that etcd checks before the member is stopped ([`super::config::dry_run`]). The check removes it.
+    /// The new configuration that etcd checks before the member is stopped ([`super::config::dry_run`]). The check
+    /// removes the file.
     #[must_use]
     pub fn dry_run_config_file(&self) -> ServerPath {
         self.etc_dir.join("asked.yaml")
     }
 
-    /// The token of a cluster that was founded, and whose member here was one of a quorum. It outlives the data. `root`, 0600.
+    /// The marker file that records that the member here was part of a quorum. It holds the cluster's token, and
+    /// outlives the data. `root`, 0600.
     #[must_use]
     pub fn bootstrapped_marker(&self) -> ServerPath {
         self.etc_dir.join("founded")
     }
 
-    /// Its presence allows one start without data that joins. `root`, 0600; the content is the provider's.
+    /// The file whose presence allows one start without data, to join the cluster. `root`, 0600; the provider defines
+    /// its content.
     #[must_use]
     pub fn join_permit_file(&self) -> ServerPath {
         self.etc_dir.join("joining-permit")
     }
 
-    /// The configuration for one start that writes a raft snapshot at once; that start takes it away. `root:etcd`, 0640.
+    /// The configuration for a single start that writes a raft snapshot at once; that start removes the file.
+    /// `root:etcd`, 0640.
     #[must_use]
     pub fn raft_snapshot_config_file(&self) -> ServerPath {
         self.etc_dir.join("snapshot.yaml")
     }
 
-    /// Its presence says that files are in place which the running member was not restarted for yet. `root`, 0600.
+    /// The marker file that records that the running member has not been restarted since its files changed. `root`,
+    /// 0600.
     #[must_use]
     pub fn restart_pending_marker(&self) -> ServerPath {
         self.etc_dir.join("restart-pending")
     }
 
-    /// Its presence says that the member is being adopted from its foreign service. `root`, 0600.
+    /// The marker file that records that the member is being adopted from its foreign service. `root`, 0600.
     #[must_use]
     pub fn adopting_marker(&self) -> ServerPath {
         self.etc_dir.join("adopting")
     }
 
-    /// Which service ran the member before this provider, and where its data was, for a user who wants to go back. `root`, 0600.
+    /// The file that records which service ran the member before this provider, and where its data was, for a user who
+    /// wants to revert the adoption. `root`, 0600.
     #[must_use]
     pub fn adopted_from_file(&self) -> ServerPath {
         self.etc_dir.join("adopted-from")
@@ -308,13 +320,13 @@ impl Layout {
         self.etc_dir.join("guard")
     }
 
-    /// The folder of certificates: `root:<group>`, 0750; certificates and keys in it 0640.
+    /// The directory of certificates: `root:<group>`, 0750; certificates and keys in it 0640.
     #[must_use]
     pub fn pki_dir(&self) -> ServerPath {
         self.etc_dir.join("pki")
     }
 
-    /// The list of certificates that the member accepts no more.
+    /// The path of the member's certificate revocation list.
     #[must_use]
     pub fn crl_file(&self) -> ServerPath {
         self.pki_dir().join("revoked.crl")
@@ -343,7 +355,7 @@ impl Layout {
         }
     }
 
-    /// The same layout below another root.
+    /// A copy of this layout with all its paths below `root`.
     #[cfg(test)]
     pub(super) fn under_root(&self, root: &Path) -> Self {
         let below = |path: &ServerPath| ServerPath(format!("{}{path}", root.display()));
@@ -356,13 +368,14 @@ impl Layout {
     }
 }
 
-/// Where the binaries of a version are placed. Several clusters may share them.
+/// The directory for the binaries of an etcd version. Several clusters may share them.
 #[must_use]
 pub fn binaries_dir(version: &Version) -> ServerPath {
     ServerPath(format!("/usr/local/lib/etcd/{version}"))
 }
 
-/// The same on a server whose `/usr/local/lib` is read-only, closed, or mounted with `noexec`.
+/// The directory for the binaries of an etcd version on a server whose `/usr/local/lib` is read-only, inaccessible, or
+/// mounted with `noexec`.
 #[must_use]
 pub fn fallback_binaries_dir(version: &Version) -> ServerPath {
     ServerPath(format!("/opt/etcd-releases/{version}"))

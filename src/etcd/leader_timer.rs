@@ -1,8 +1,9 @@
 //! The timer that returns the leadership to `leader_networks` between applies. etcd has no setting for that.
 //!
-//! A move to a dead or lagging member stops all writes, and a move to a member that is cut from a peer cuts that peer off. So the leader moves only on the
-//! followers' offers, which are leased keys: the servers need no client port of each other. The kernel says whether a peer is heard, since
-//! `etcd_network_active_peers` goes on counting a dead one.
+//! A move to a dead or lagging member stops all writes, and a move to a member that is cut from a peer cuts that peer
+//! off. So the leader moves only on the followers' offers, which are leased keys: the servers need no client port of
+//! each other. The kernel reports whether a peer is alive, since `etcd_network_active_peers` goes on counting a dead
+//! one.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-leader@{cluster}.timer")
 }
 
-/// The script, the service and the timer.
+/// The paths of the leader timer's script, service unit and timer unit.
 pub fn file_paths(layout: &Layout) -> [String; 3] {
     let cluster = layout.cluster();
     [
@@ -28,7 +29,8 @@ pub fn file_paths(layout: &Layout) -> [String; 3] {
     ]
 }
 
-/// The contents of [`file_paths`]. An import reads the networks back from the script's comment, where JSON keeps them on one line.
+/// The contents of the files in [`file_paths`], in the same order. An import reads the networks back from the script's
+/// comment, where JSON keeps them on one line.
 pub fn file_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
     let (cluster, [file, ..]) = (layout.cluster(), file_paths(layout));
     let script = format!(

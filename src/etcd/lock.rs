@@ -1,5 +1,5 @@
-//! The lock of a cluster: a key with a lease, renewed through any running member. It expires if its holder dies. It keeps two processes from changing
-//! one cluster at the same time, wherever they run.
+//! The lock of a cluster: a key with a lease, renewed through any running member. It expires if its holder dies. It
+//! keeps two processes from changing one cluster at the same time, wherever they run.
 
 mod on_servers;
 
@@ -14,8 +14,8 @@ use super::api::{ApiError, CreateKeyOutcome, MemberApi};
 use on_servers::LockHolder;
 pub use on_servers::VoterServers;
 
-/// How long the lock outlives its holder. A new leader gives every lease its whole time again
-/// (etcd's `server/lease/lessor.go`, `Promote`), so an election can't end it.
+/// How long the lock outlives its holder. A new leader renews every lease for its full TTL (etcd's
+/// `server/lease/lessor.go`, `Promote`), so an election can't end the lock.
 pub const LOCK_TTL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,10 +33,10 @@ pub enum LockError {
         /// The lock holder, as it describes itself.
         holder: String,
     },
-    /// No member took it.
+    /// Every member failed the request for the lock; this is the last error.
     #[error("the cluster's lock could not be taken: {0}")]
     Api(#[from] ApiError),
-    /// An alarm is raised, and too few servers gave theirs.
+    /// An alarm keeps etcd from storing the lock, and too few servers granted their lock files instead.
     #[error(
         "an alarm (NOSPACE or CORRUPT) keeps etcd from writing, so it can't store the cluster's lock. In that case the provider takes the lock on the \
          servers of the voting members instead, but it reached too few of those servers. Restore SSH access to those servers"
@@ -46,7 +46,7 @@ pub enum LockError {
     NoMemberResponds,
 }
 
-/// The lock, held until it is released. Dropped without that it ends by itself after [`LOCK_TTL`].
+/// The cluster's lock, held until it is released. If it is only dropped, it expires after [`LOCK_TTL`].
 #[derive(Debug)]
 pub struct Lock {
     mechanism: LockMechanism,
@@ -56,7 +56,7 @@ pub struct Lock {
 
 #[derive(Debug)]
 enum LockMechanism {
-    /// By the lease of a key.
+    /// The lock is an etcd key with a lease.
     LeasedKey {
         apis: Vec<MemberApi>,
         lease_id: i64,
@@ -68,11 +68,14 @@ enum LockMechanism {
 }
 
 impl Lock {
-    /// Takes the lock, or waits for it until the deadline. Earlier observations are stale afterwards: another holder may just have released the lock.
+    /// Acquires the lock, waiting for it until the deadline. Earlier observations are stale afterward: another holder
+    /// may just have released the lock.
     ///
-    /// While an alarm is raised etcd takes no key, and what heals it must go on: then the lock is one of the servers.
+    /// While an alarm is raised etcd accepts no writes, but repairs must still run, so the lock is then held as files
+    /// on the servers.
     ///
     /// # Errors
+    ///
     /// [`LockError`].
     pub async fn acquire(
         apis: &[MemberApi],
@@ -146,7 +149,7 @@ impl Lock {
         });
         match created.await? {
             CreateKeyOutcome::Created => Ok(()),
-            // An answer got lost, and the key had been created.
+            // A response got lost, and the key had been created.
             CreateKeyOutcome::AlreadyExists { lease_id: own, .. } if own == lease_id => Ok(()),
             CreateKeyOutcome::AlreadyExists { value, .. } => Err(LockError::HeldByOther { holder: value }),
         }
@@ -158,7 +161,7 @@ impl Lock {
         key: &str,
         who: &str,
     ) -> Result<Self, LockError> {
-        // One that was taken before the alarm holds.
+        // A lock key that was created before the alarm is still valid.
         if let Some(value) = try_each_member(apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await }).await? {
             let holder = String::from_utf8_lossy(&value).into_owned();
             return Err(LockError::HeldByOther { holder });
@@ -190,12 +193,12 @@ impl Lock {
         })
     }
 
-    /// Whether an alarm had it taken on the servers.
+    /// Whether the lock is held as files on the servers, because an alarm kept etcd from storing its key.
     pub fn is_held_on_servers(&self) -> bool {
         matches!(self.mechanism, LockMechanism::FilesOnServers { .. })
     }
 
-    /// Whether it has ended, or could not be kept alive for so long that it may have.
+    /// Whether the lock has expired, or could not be renewed for so long that it may have.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed)
     }
@@ -223,18 +226,19 @@ impl Drop for Lock {
     }
 }
 
-/// Keeps the lease alive, through whichever member answers.
+/// Keeps the lock's lease alive through any member that responds. Sets `lost` and ends once the lease has or may have
+/// expired.
 async fn keep_lease_alive(apis: Vec<MemberApi>, lease: i64, lost: Arc<AtomicBool>) {
     let mut alive = Instant::now();
     loop {
         sleep(KEEP_ALIVE_INTERVAL).await;
-        let asked = Instant::now();
+        let queried = Instant::now();
         match try_each_member(&apis, |api| async move {
             api.lease_keep_alive(lease, REQUEST_TIMEOUT).await
         })
         .await
         {
-            Ok(true) => alive = asked,
+            Ok(true) => alive = queried,
             Ok(false) => break,
             Err(_) if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL => break,
             Err(_) => {}
@@ -243,7 +247,7 @@ async fn keep_lease_alive(apis: Vec<MemberApi>, lease: i64, lost: Arc<AtomicBool
     lost.store(true, Ordering::Relaxed);
 }
 
-/// A lock on the servers, and the key that takes its place.
+/// Renews a lock that is held on the servers, and watches for the etcd key by which another run would supersede it.
 struct ServerLockRenewer {
     apis: Vec<MemberApi>,
     key: String,
@@ -258,9 +262,9 @@ impl ServerLockRenewer {
         let mut alive = Instant::now();
         loop {
             sleep(KEEP_ALIVE_INTERVAL).await;
-            let asked = Instant::now();
+            let queried = Instant::now();
             if self.servers.acquire_or_renew(&self.holder).await.is_ok() {
-                alive = asked;
+                alive = queried;
             } else if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL {
                 break;
             }
@@ -273,7 +277,7 @@ impl ServerLockRenewer {
     }
 }
 
-/// The first answer, asking one member after the other.
+/// Makes a call through one member after the other, and returns the first success or else the last error.
 async fn try_each_member<'a, T, F>(apis: &'a [MemberApi], ask: impl Fn(&'a MemberApi) -> F) -> Result<T, LockError>
 where
     F: Future<Output = Result<T, ApiError>>,
@@ -281,7 +285,7 @@ where
     let mut last = LockError::NoMemberResponds;
     for api in apis {
         match ask(api).await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(error) => last = error.into(),
         }
     }

@@ -1,13 +1,15 @@
-//! The command that takes away by hand what this provider made on a server that it did not reach. The data is set aside there.
+//! The command with which a user removes, by hand, what this provider installed on a server that it could not reach.
+//! The command moves the data aside.
 //!
-//! It names everything that a server can have, since a state may not know what this one has. A test compares it with the provider's own removal.
+//! It names everything that a server can have, since a state may not know what this one has. A test compares it with
+//! the provider's own cleanup.
 
 use super::layout::Layout;
 use super::{reconnect, restore, textfile_metrics};
 use crate::host::hosts_file::{self, watcher};
 use crate::host::manual_commands;
 
-/// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
+/// The names of a member's auxiliary units, with `@` for `@<cluster>`. A timer is stopped before its service.
 const UNIT_PATTERNS: [&str; 10] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
@@ -20,7 +22,7 @@ const UNIT_PATTERNS: [&str; 10] = [
     "etcd-snapshot@.service",
     "etcd-snapshot-copy@.service",
 ];
-/// The services of links. They end last, since the user may be logged in through one.
+/// The names of the services of SSH links. They are stopped last, since the user may be logged in through one.
 const LINK_UNIT_PATTERNS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
 
 fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
@@ -30,7 +32,8 @@ fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
         .collect()
 }
 
-/// The part of a command that takes away the links of this name, their keys, and their user if no other links need it.
+/// The part of the cleanup command that removes the SSH links of this name, their keys, and their user if no other
+/// links need it.
 pub fn link_removal_command(name: &str) -> String {
     format!(
         "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
@@ -38,7 +41,8 @@ pub fn link_removal_command(name: &str) -> String {
     )
 }
 
-/// The command, on one line. A later apply that has the server in the cluster again finds nothing in the way.
+/// The one-line shell command that removes a member from its server and moves its data aside. Afterward the server can
+/// be added to the cluster again.
 pub fn cleanup_command(layout: &Layout) -> String {
     let cluster = layout.cluster();
     let files = [
@@ -49,7 +53,8 @@ pub fn cleanup_command(layout: &Layout) -> String {
         textfile_metrics::all_files_glob(cluster),
         format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),
     ];
-    // The member there may have another data directory than the state knows. The data stays within it, since it may be a disk of its own.
+    // The member there may have another data directory than the state knows. The data stays within it, since it may be
+    // a disk of its own.
     let data = format!(
         "d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); d=${{d:-{}}}/member",
         layout.config_file(),
@@ -98,7 +103,7 @@ mod tests {
         let removal = removal.concat().replace("$links_of", "main").replace("$1", "main");
         let command = cleanup_command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
         let words = removal.split(|character: char| character.is_whitespace() || "\";=()".contains(character));
-        // Locks in /run, data and snapshots stay. All in the cluster's folder goes with that.
+        // Locks in /run, data and snapshots stay. Everything in the cluster's directory is removed with it.
         let stays = [
             "/run/",
             "/var/lib/etcd/",

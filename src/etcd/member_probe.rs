@@ -1,4 +1,4 @@
-//! Which member answers at an address: told by the certificate that it shows to peers.
+//! Identifies the member that listens at an address, by the certificate that it presents to peers.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,15 +14,15 @@ use tokio_rustls::TlsConnector;
 use super::verifier::{CustomNameVerifier, NameCheck, VerifyForName};
 use crate::host::Host;
 
-/// The stable name, one of `names`, that the member at this address has a certificate for, dialled from a server. `None` if nothing
-/// answers, or if the certificate is for another name. The address has to be known to answer: a silent one would hold up the connection to
-/// the server.
+/// Connects from a server to a peer address, and returns the stable name, one of `names`, that the member's certificate
+/// there is for. `None` if nothing responds, or if the certificate is for another name. The address must be known to
+/// respond: one that drops packets would hold up the SSH connection to the server.
 pub async fn identify_member_at(
     from: &Host,
     place: SocketAddr,
-    authority_pem: &str,
+    ca_pem: &str,
     names: &[String],
-    within: Duration,
+    time_limit: Duration,
 ) -> Option<String> {
     let found: Arc<Mutex<Option<String>>> = Arc::default();
     let parsed = names
@@ -32,7 +32,7 @@ pub async fn identify_member_at(
         candidate_names: parsed.collect(),
         matched_name: Arc::clone(&found),
     };
-    let verifier = name_recording_verifier(authority_pem, naming)?;
+    let verifier = name_recording_verifier(ca_pem, naming)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let configuration = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -44,14 +44,14 @@ pub async fn identify_member_at(
     let name = ServerName::try_from(names.first()?.clone()).ok()?;
     let handshake = async {
         let tunnel = from.open_tunnel(&place.ip().to_string(), place.port()).await.ok()?;
-        // The member refuses us, who show it none. That comes after its own certificate.
+        // The member rejects the provider, which presents no certificate, but only after it has sent its own.
         connector.connect(name, tunnel).await.ok().map(drop)
     };
-    let _ = timeout(within, handshake).await;
+    let _ = timeout(time_limit, handshake).await;
     found.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Notes for which of several names a certificate is, and takes none.
+/// A name check that records which of several names a certificate is for, and then rejects the certificate.
 struct NameRecorder {
     candidate_names: Vec<(String, ServerName<'static>)>,
     matched_name: Arc<Mutex<Option<String>>>,
@@ -70,9 +70,9 @@ impl NameCheck for NameRecorder {
     }
 }
 
-fn name_recording_verifier(authority_pem: &str, name_check: NameRecorder) -> Option<CustomNameVerifier<NameRecorder>> {
+fn name_recording_verifier(ca_pem: &str, name_check: NameRecorder) -> Option<CustomNameVerifier<NameRecorder>> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(authority_pem).as_bytes()) {
+    for certificate in CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(ca_pem).as_bytes()) {
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

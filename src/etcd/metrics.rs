@@ -1,63 +1,67 @@
 //! Parses a member's `/metrics`. PURE.
 //!
-//! A member may say anything. A number that makes no sense is unknown, of this member and nothing else: no NaN, no infinity, nothing negative.
+//! A member's output is not trusted. A number that makes no sense counts as unknown, and affects nothing else: no NaN,
+//! no infinity, nothing negative.
 //!
 //! Names from etcd's `server/etcdserver/metrics.go` and `api/rafthttp/metrics.go` (3.4 to 3.7).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most peers that are read of. A cluster has a dozen members at most, and those that left are in the metrics until a restart.
+/// The maximum number of peers whose metrics are kept. A cluster has a dozen members at most, but those that left stay
+/// in the metrics until a restart.
 const MAX_PEERS: usize = 1000;
 
-/// The metrics of one member that tell whether its cluster is connected.
+/// The metrics of one member that the provider uses: peer connections, leadership, disk latency and database size.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Metrics {
-    /// `etcd_network_active_peers`: by (local, remote) member ID in hexadecimal, whether a stream is active. A peer that was never connected to is
-    /// missing; one that was lost is `false`.
+    /// `etcd_network_active_peers`: by (local, remote) member ID in hexadecimal, whether a stream is active. A peer
+    /// that was never connected to is missing; one that was lost is `false`.
     pub active_peers: BTreeMap<(String, String), bool>,
     /// `etcd_network_disconnected_peers_total`: how often the stream to a peer was lost, by (local, remote).
     pub disconnects_by_peer: BTreeMap<(String, String), u64>,
-    /// `etcd_network_peer_round_trip_time_seconds`: by remote member ID. Probed each 5 s, so there is none just after a connection.
+    /// `etcd_network_peer_round_trip_time_seconds`: by remote member ID. Probed each 5 s, so there is none just after a
+    /// connection.
     pub round_trips: BTreeMap<String, DurationTotals>,
-    /// `etcd_server_has_leader`.
+    /// Whether the member knows a leader: `etcd_server_has_leader`.
     pub has_leader: bool,
-    /// `etcd_server_is_leader`.
+    /// Whether the member is the leader: `etcd_server_is_leader`.
     pub is_leader: bool,
-    /// `etcd_server_is_learner`.
+    /// Whether the member is a learner: `etcd_server_is_learner`.
     pub is_learner: bool,
-    /// `etcd_server_leader_changes_seen_total`.
+    /// How many leader changes the member has observed: `etcd_server_leader_changes_seen_total`.
     pub leader_changes: Option<u64>,
-    /// `etcd_server_proposals_applied_total`: the index up to which its log is applied, 0 before the first since it started.
+    /// `etcd_server_proposals_applied_total`: the index up to which the member's log is applied; 0 until it applies the
+    /// first entry after its start.
     pub applied_index: u64,
-    /// `etcd_disk_wal_fsync_duration_seconds`: synchronous writes of the log since it started.
+    /// `etcd_disk_wal_fsync_duration_seconds`: the fsyncs of the write-ahead log since the member started.
     pub wal_fsyncs: DurationTotals,
-    /// How many of them took 64 ms at most.
+    /// How many fsyncs of the write-ahead log took 64 ms at most.
     pub wal_fsyncs_within_64ms: Option<u64>,
-    /// `etcd_mvcc_db_total_size_in_bytes`.
+    /// The size of the member's database in bytes: `etcd_mvcc_db_total_size_in_bytes`.
     pub db_size: Option<u64>,
-    /// `etcd_server_quota_backend_bytes`.
+    /// The limit of the database's size: `etcd_server_quota_backend_bytes`.
     pub quota_bytes: Option<u64>,
-    /// `server_version` of `etcd_server_version`.
+    /// The member's etcd version: the label `server_version` of `etcd_server_version`.
     pub version: Option<String>,
 }
 
-/// How long something took each time, in seconds.
+/// The sum and the count of a Prometheus histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct DurationTotals {
-    /// All of them together.
+    /// The sum of all observed durations.
     pub sum_seconds: Option<f64>,
     pub count: Option<u64>,
 }
 
 impl DurationTotals {
-    /// The mean in seconds; `None` before the first.
+    /// The mean duration in seconds; `None` if none was observed.
     pub fn mean_seconds(&self) -> Option<f64> {
         let count = self.count.filter(|count| *count > 0)?;
         #[allow(clippy::cast_precision_loss, reason = "such a count is far below 2^52")]
         Some(self.sum_seconds? / count as f64)
     }
 
-    /// Those that came after `before`.
+    /// The totals of only those durations that were observed after the earlier reading `before`.
     pub fn since(self, before: Self) -> Self {
         let sums = self.sum_seconds.zip(before.sum_seconds);
         let counts = self.count.zip(before.count);
@@ -69,8 +73,8 @@ impl DurationTotals {
 }
 
 impl Metrics {
-    /// Its synchronous writes, since an earlier look or since it started: how many, the mean in milliseconds, and how many of them took more than 64 ms.
-    /// `None` if there were none.
+    /// The member's WAL fsyncs since an earlier reading, or else since it started: their count, their mean in
+    /// milliseconds, and how many took more than 64 ms. `None` if there were none.
     pub fn fsync_stats(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
         let (all, quick) = match since {
             None => (self.wal_fsyncs, self.wal_fsyncs_within_64ms?),
@@ -84,7 +88,7 @@ impl Metrics {
         Some((count, mean * 1000.0, count.saturating_sub(quick)))
     }
 
-    /// From the Prometheus text format. Lines that aren't known or understood are skipped.
+    /// Parses the Prometheus text format. Lines that are unknown or malformed are skipped.
     pub fn parse(text: &str) -> Self {
         let mut metrics = Self::default();
         for sample in text.lines().filter_map(Sample::parse) {
@@ -93,7 +97,7 @@ impl Metrics {
         metrics
     }
 
-    /// The IDs of the peers to which a stream is active.
+    /// The hexadecimal IDs of the peers to which a stream is active.
     pub fn active_peer_hex_ids(&self) -> impl Iterator<Item = &str> {
         self.active_peers
             .iter()
@@ -101,7 +105,7 @@ impl Metrics {
             .map(|((_, remote), _)| remote.as_str())
     }
 
-    /// The IDs of the peers that it was connected to, and is no more.
+    /// The IDs of the peers that the member was connected to, but no longer is.
     pub fn disconnected_peer_ids(&self) -> BTreeSet<u64> {
         let lost = self.active_peers.iter().filter(|(_, active)| !**active);
         lost.filter_map(|((_, remote), _)| u64::from_str_radix(remote, 16).ok())
@@ -168,24 +172,26 @@ impl Metrics {
     }
 }
 
-/// To whom each of several members has an active stream.
+/// For each member, the IDs of the peers to which it has an active stream.
 pub fn active_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
     all.iter()
         .map(|(name, metrics)| (name.clone(), metrics.active_peer_ids()))
         .collect()
 }
 
-/// The IDs of the peers that each member has lost.
+/// For each member, the IDs of the peers that it was connected to, but no longer is.
 pub fn disconnected_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
     all.iter()
         .map(|(name, metrics)| (name.clone(), metrics.disconnected_peer_ids()))
         .collect()
 }
 
-/// 2^63: no real counter reaches it, and our integers for Terraform can't hold it.
+/// The exclusive upper limit of a sample's value, 2^63: no real counter reaches it, and the provider's integers for
+/// Terraform can't hold it.
 const SAMPLE_VALUE_LIMIT: f64 = 9_223_372_036_854_775_808.0;
 
-/// One line of the text format: `name{label="value",…} number`. The number is one that a counter, a size or a time can have.
+/// One line of the text format: `name{label="value",…} number`. The number is one that a counter, a size or a time can
+/// have.
 struct Sample<'a> {
     name: &'a str,
     labels: &'a str,
@@ -220,8 +226,8 @@ impl<'a> Sample<'a> {
         })
     }
 
-    /// A label's value, its escapes undone.
-    fn label(&self, wanted: &str) -> Option<String> {
+    /// The unescaped value of the label with this name.
+    fn label(&self, desired: &str) -> Option<String> {
         let mut rest = self.labels;
         loop {
             let (name, after) = rest.split_once("=\"")?;
@@ -237,7 +243,7 @@ impl<'a> Sample<'a> {
                     (_, other) => value.push(other),
                 }
             };
-            if name.trim_start_matches([',', ' ']).trim() == wanted {
+            if name.trim_start_matches([',', ' ']).trim() == desired {
                 return Some(value);
             }
             rest = &after[end + 1..];

@@ -1,4 +1,5 @@
-//! Another installation of etcd on a member's server, such as a package or a playbook's, and what it can still do to the member. PURE.
+//! Another installation of etcd on a member's server, such as a package or a playbook's, and what it can still do to
+//! the member. PURE.
 
 use std::path::Path;
 
@@ -8,36 +9,36 @@ use crate::host::unit::{start_blocking_drop_in, unit_path};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OtherInstallation {
-    /// Whether a package of the system has etcd.
+    /// Whether a system package of etcd is installed.
     pub has_package: bool,
     /// The data directory of the service that the member was adopted from, while that service exists.
     pub data_dir: Option<String>,
 }
 
 impl OtherInstallation {
-    /// The directory of the installation that this data directory is in.
+    /// The other installation's directory that contains `data_dir`, if there is one.
     #[must_use]
     pub fn owned_dir_containing(&self, data_dir: &str) -> Option<&str> {
-        let mut folders = self
+        let mut dirs = self
             .has_package
             .then_some(PACKAGE_DATA_DIR)
             .into_iter()
             .chain(self.data_dir.as_deref());
-        folders.find(|folder| Path::new(data_dir).starts_with(folder))
+        dirs.find(|dir| Path::new(data_dir).starts_with(dir))
     }
 
     /// Whether `binary.host_path` names the package's etcd.
     #[must_use]
     pub fn owns_binary_at(&self, host_path: &str) -> bool {
-        let folder = host_path.trim_end_matches('/').trim_end_matches("/etcd");
-        self.has_package && ["/usr/bin", "/bin"].contains(&folder)
+        let dir = host_path.trim_end_matches('/').trim_end_matches("/etcd");
+        self.has_package && ["/usr/bin", "/bin"].contains(&dir)
     }
 }
 
 /// What a server has recorded of an adoption that is not finished.
 #[derive(Clone, Debug, Default)]
 pub struct UnfinishedAdoption {
-    /// The minor version of the old service.
+    /// The minor version of the etcd that the member ran before the adoption.
     pub old_minor_version: Option<u64>,
     /// The hosts of the member's old peer URLs.
     pub old_peer_hosts: Vec<String>,
@@ -58,7 +59,8 @@ impl UnfinishedAdoption {
     }
 }
 
-/// The drop-in that keeps the service from starting which a member was adopted from. It is in none of the cluster's folders, and depends on none.
+/// The path of the drop-in that keeps the old service of an adopted member from starting. It is outside the cluster's
+/// directories, and depends on none of them.
 #[must_use]
 pub fn blocking_drop_in_path(service: &str, cluster: &str) -> String {
     format!("{}.d/adopted-by-{cluster}.conf", unit_path(service))

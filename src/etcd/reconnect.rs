@@ -1,7 +1,8 @@
 //! The service that closes a member's silent connections to its peers, so that etcd dials again.
 //!
-//! Since 3.5, etcd sets no read deadline on the streams that it dials (etcd#18052), and no option reaches their sockets. If a NAT forgets such a stream,
-//! only TCP keepalive ends it, minutes later. The service has no key, and neither it nor etcd's service depends on the other.
+//! Since 3.5, etcd sets no read deadline on the streams that it dials (etcd#18052), and no option reaches their
+//! sockets. If a NAT forgets such a stream, only TCP keepalive ends it, minutes later. The service has no key, and
+//! neither it nor etcd's service depends on the other.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,19 +18,21 @@ use crate::host::{FileSpec, Fragment, Output, PRIVILEGE_FUNCTIONS, Script, Servi
 
 /// The shell variable `silence`: the definition of a silent connection, for awk.
 pub const IS_SILENT_AWK_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
-/// The shell function `has_ss`.
+/// The shell function `has_ss`, which tests whether the server has the `ss` command.
 pub const HAS_SS_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
-/// The shell function `remove_reconnect NAME`.
+/// The shell function `remove_reconnect NAME`, which removes a cluster's reconnect service.
 pub const REMOVE_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
 const INSTALL_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS_FUNCTION]);
 
-/// No cluster's name has an underscore, so this is no member's user.
+/// The system user of the reconnect service. No cluster's name has an underscore, so it can't collide with a member's
+/// user.
 const SERVICE_USER: &str = "etcd_reconnect";
-/// The members' own directories are closed to [`SERVICE_USER`].
+/// The directory for the service's scripts. It is separate because [`SERVICE_USER`] has no access to the members'
+/// directories.
 const SCRIPT_DIR: &str = "/etc/etcd-reconnect";
 
-/// The unit of the service. `name` is that of the cluster, with `k3s_` in front for k3s.
+/// The unit name of the reconnect service. `name` is that of the cluster, with `k3s_` in front for k3s.
 pub fn unit_name(name: &str) -> String {
     format!("etcd-reconnect@{name}.service")
 }
@@ -38,7 +41,8 @@ fn script_file(name: &str) -> String {
     format!("{SCRIPT_DIR}/{name}")
 }
 
-/// The part of a command for users that removes the script, and the user if no other cluster needs it. The unit has to be removed first.
+/// The part of a command for users that removes the script, and the user if no other cluster needs it. The unit has to
+/// be removed first.
 pub fn manual_removal_command(name: &str) -> String {
     format!(
         "rm -f {}; rmdir {SCRIPT_DIR} 2>/dev/null && userdel {SERVICE_USER}",
@@ -46,16 +50,17 @@ pub fn manual_removal_command(name: &str) -> String {
     )
 }
 
-/// The connections that one service watches.
+/// The peer connections that one reconnect service watches, and how long they may be silent.
 pub struct WatchedConnections {
-    /// A filter of `ss`.
+    /// The `ss` filter expression that selects the connections.
     ss_filter: String,
     owning_user: Option<String>,
     idle_timeout_ms: u32,
 }
 
 impl WatchedConnections {
-    /// The connections of `owner` to these ports. A peer's NAT may choose such a port as the source of a connection to one of `own_ports`.
+    /// Watches the connections of the user `owner` to these ports. Those at one of `own_ports` are excluded, since a
+    /// peer's NAT may choose a watched port as the source of an incoming connection.
     pub fn to_ports(ports: &BTreeSet<u16>, own_ports: [u16; 2], owner: String, idle_timeout_ms: u32) -> Self {
         let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
         let not_accepted = own_ports.map(|port| format!(" and sport != :{port}"));
@@ -66,7 +71,7 @@ impl WatchedConnections {
         }
     }
 
-    /// The connections to these peers, for an etcd that runs as root.
+    /// Watches the connections to these peer addresses, for an etcd that runs as root.
     pub fn to_addresses(peers: impl Iterator<Item = SocketAddr>, idle_timeout_ms: u32) -> Self {
         let dialed: Vec<String> = peers.map(|peer| format!("dst {peer}")).collect();
         Self {
@@ -77,14 +82,14 @@ impl WatchedConnections {
     }
 }
 
-/// The service of one cluster on one server, as it should be.
+/// The desired state of one cluster's reconnect service on one server.
 pub struct DesiredReconnect {
     pub name: String,
-    /// `None` if the server should not have the service.
+    /// The connections to watch. `None` if the server should not have the service.
     pub watched: Option<WatchedConnections>,
 }
 
-/// How a server's service differs from the desired one.
+/// How a server's reconnect service differs from the desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReconnectDrift {
     Missing,
@@ -94,18 +99,18 @@ pub enum ReconnectDrift {
     NotEnabled,
 }
 
-/// Why a service that is installed can't work. No apply can change that, so it is no drift.
+/// Why an installed reconnect service can't work. No apply can change that, so it does not count as drift.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReconnectFailure {
     SsNotInstalled,
-    /// It can't start, or has found that it may not close connections.
+    /// The service can't start, or has found that it is not permitted to close connections.
     ServiceFailed,
 }
 
-/// The service as a server has it.
+/// The observed state of the reconnect service on a server.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedReconnect {
-    /// The SHA-256 of its script and unit together. `None` if the server has neither.
+    /// The SHA-256 of the service's script and unit together. `None` if the server has neither.
     files_sha256: Option<String>,
     is_enabled: bool,
     is_stopped: bool,
@@ -114,7 +119,7 @@ pub struct ObservedReconnect {
 }
 
 impl ObservedReconnect {
-    /// Reads the answers of [`add_observe_steps`].
+    /// Parses the values that [`add_observe_steps`] makes a script report.
     pub fn from_output(output: &Output) -> Self {
         let state = ServiceState::reconnect_service(output);
         let sum = output.value("reconnect-sum").and_then(|line| line.split(' ').next());
@@ -128,7 +133,7 @@ impl ObservedReconnect {
     }
 }
 
-/// Adds the observation of the service to a script.
+/// Extends a script so that it reports the state of the reconnect service.
 pub fn add_observe_steps(script: Script, name: &str) -> Script {
     script
         .set("reconnect_unit", unit_name(name))
@@ -137,7 +142,7 @@ pub fn add_observe_steps(script: Script, name: &str) -> Script {
 }
 
 impl DesiredReconnect {
-    /// The script and the unit.
+    /// The texts of the service's script and of its unit, in that order.
     fn render_script_and_unit(&self, watched: &WatchedConnections) -> [String; 2] {
         let script = format!(
             "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT_AWK_FUNCTIONS}{}",
@@ -180,7 +185,8 @@ impl DesiredReconnect {
         }
     }
 
-    /// `None` while the service has drift, since the apply that repairs it observes again.
+    /// Why the installed service can't work. `None` if it works, is not desired, or has drift, since the apply that
+    /// repairs the drift observes again.
     pub fn failure(&self, observed: &ObservedReconnect) -> Option<ReconnectFailure> {
         if self.watched.is_none() || self.drift(observed).is_some() {
             None
@@ -191,7 +197,7 @@ impl DesiredReconnect {
         }
     }
 
-    /// Adds the steps that install and start the service, or remove it.
+    /// Extends a script so that it installs and starts the reconnect service, or removes it if it is not desired.
     pub fn add_apply_steps(&self, script: Script) -> Script {
         let script = script.set("reconnect", &self.name);
         let Some(watched) = &self.watched else {

@@ -9,7 +9,7 @@ use crate::host::{DOWNLOAD_FUNCTION, Fragment};
 /// Where the etcd project publishes its releases.
 pub const OFFICIAL_RELEASES_URL: &str = "https://github.com/etcd-io/etcd/releases/download";
 
-/// The processors that the etcd project builds for, under Go's names.
+/// The CPU architectures that the etcd project builds for, under Go's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arch {
     Amd64,
@@ -19,7 +19,7 @@ pub enum Arch {
 }
 
 impl Arch {
-    /// The processor that `uname -m` tells of, if etcd is built for it.
+    /// The architecture for this output of `uname -m`. `None` if etcd is not built for it.
     #[must_use]
     pub fn from_uname(machine: &str) -> Option<Self> {
         match machine {
@@ -43,24 +43,24 @@ impl fmt::Display for Arch {
     }
 }
 
-/// An archive that a server fetches itself.
+/// A release archive of etcd that a server downloads itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Archive {
     pub url: String,
-    /// Its sum, if it is known. Otherwise the release's own `SHA256SUMS` says so.
+    /// The archive's checksum, if it is known. Otherwise the server takes it from the release's `SHA256SUMS`.
     pub sha256: Option<Sha256Sum>,
 }
 
-/// Where the etcd project publishes the archive of a version.
+/// The URL of the official archive of an etcd version.
 #[must_use]
 pub fn official_url(version: &Version, arch: Arch) -> String {
     format!("{OFFICIAL_RELEASES_URL}/v{version}/etcd-v{version}-linux-{arch}.tar.gz")
 }
 
-/// The sums that travel with the provider.
+/// The checksums of official archives that are compiled into the provider.
 const BUILT_IN_CHECKSUMS: &str = include_str!("release/sums.txt");
 
-/// The checksum of the official archive for this version and processor, if the provider knows it.
+/// The checksum of the official archive for this version and architecture, if the provider knows it.
 #[must_use]
 pub fn built_in_checksum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
     let (version, arch) = (version.to_string(), arch.to_string());
@@ -71,14 +71,15 @@ pub fn built_in_checksum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
     Sha256Sum::parse(of_it).ok()
 }
 
-/// A SHA-256 sum: 64 hexadecimal digits, kept in lower case.
+/// A SHA-256 checksum: 64 hexadecimal digits, kept in lowercase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sha256Sum(String);
 
 impl Sha256Sum {
-    /// Takes a sum as `sha256sum` prints it.
+    /// Parses a checksum as `sha256sum` prints it.
     ///
     /// # Errors
+    ///
     /// [`ReleaseError::InvalidChecksum`].
     pub fn parse(text: &str) -> Result<Self, ReleaseError> {
         if text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -99,7 +100,7 @@ pub enum ReleaseError {
     InvalidChecksum(String),
 }
 
-/// The programs that an archive of this version must hold. `etcdutl` came with 3.5.
+/// The binaries that an archive of this version must contain. `etcdutl` exists from 3.5 on.
 #[must_use]
 pub fn required_binaries(version: &Version) -> &'static [&'static str] {
     if version.minor() >= MinorVersion::V3_5 {
@@ -115,17 +116,18 @@ pub fn required_binaries(version: &Version) -> &'static [&'static str] {
 /// fetch_etcd FOLDER URL SHA256 PROGRAM...
 /// ```
 ///
-/// It prints `unchanged` if `FOLDER` already came from an archive with this sum, else fetches it, checks it before it
-/// is unpacked, puts the programs into `FOLDER` in one rename, and prints `changed`. An empty `SHA256` means the
-/// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error says why. The
-/// programs may be at the top of the archive, or in one folder. It needs [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
+/// It prints `unchanged` if `FOLDER` already came from an archive with this checksum, else fetches it, checks it before
+/// it is unpacked, puts the binaries into `FOLDER` in one rename, and prints `changed`. An empty `SHA256` means the
+/// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error
+/// gives the reason. The binaries may be at the top of the archive, or in one directory. It needs
+/// [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
 pub const FETCH_ETCD_FUNCTION: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The arguments of `fetch_etcd` for an archive of this version, not yet quoted for a shell.
 #[must_use]
-pub fn fetch_arguments(archive: &Archive, version: &Version, folder: &ServerPath) -> Vec<String> {
+pub fn fetch_arguments(archive: &Archive, version: &Version, dir: &ServerPath) -> Vec<String> {
     let sum = archive.sha256.as_ref().map(Sha256Sum::as_str).unwrap_or_default();
-    let own = [folder.as_str(), &archive.url, sum].map(str::to_owned);
+    let own = [dir.as_str(), &archive.url, sum].map(str::to_owned);
     let programs = required_binaries(version).iter().map(|program| (*program).to_owned());
     own.into_iter().chain(programs).collect()
 }

@@ -1,29 +1,31 @@
-//! Making a member's data of a snapshot, on its server.
+//! Restores a member's data from a snapshot, on the member's server.
 
 use super::version::{MinorVersion, Version};
 use crate::core::topology::ClusterName;
 use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
 
-/// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`.
+/// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`, which return and report the token of the
+/// cluster that data was restored for.
 pub const RESTORED_FOR_FUNCTIONS: Fragment =
     Fragment::functions(include_str!("restore/made_for.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// The token of the cluster that a member's data was restored for, from the answer of `tell_made_for`.
+/// The token of the cluster that a member's data was restored for, as `tell_made_for` reports it.
 #[must_use]
 pub fn restored_for_token(output: &Output) -> Option<&str> {
     output.value("restored")
 }
 
-/// Describes the snapshot that a member starts from: the lines of the file `restore`, which goes with the permits.
+/// Describes the snapshot that a member starts from: the contents of the file `restore`, which is written with the
+/// permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreInstructions {
-    /// The token of the cluster that is founded with it.
+    /// The token of the cluster that is bootstrapped from the snapshot.
     pub token: String,
-    /// Where the snapshot is on the server.
+    /// The path of the snapshot on the server.
     pub snapshot_path: String,
-    /// By how much the revision is raised.
+    /// The amount that the restore adds to the snapshot's revision.
     pub bump_revision: Option<u64>,
-    /// The minor version of etcd that it takes to read it.
+    /// The minor version of etcd that is needed to read the snapshot.
     pub min_minor_version: Option<u64>,
     /// Whether the member is the only one at first, as in a rollback.
     pub starts_as_only_member: bool,
@@ -57,13 +59,13 @@ impl RestoreInstructions {
     }
 }
 
-/// Where a cluster's snapshot is on a server until its member has started with it: root's alone.
+/// The directory on a server that holds the snapshot until the member has started from it. Only root can access it.
 #[must_use]
 pub fn snapshot_upload_dir(cluster: &ClusterName) -> String {
     format!("/var/lib/etcd-restore/{cluster}")
 }
 
-/// The program beside etcd's that restores. Up to 3.4 it is etcd's client.
+/// The name of the binary, next to etcd's, that restores snapshots: `etcdctl` in 3.4, and else `etcdutl`.
 #[must_use]
 pub fn restore_tool_name(version: &Version) -> &'static str {
     if version.minor() == MinorVersion::V3_4 {
@@ -73,25 +75,26 @@ pub fn restore_tool_name(version: &Version) -> &'static str {
     }
 }
 
-/// Whether this version's tool can raise the revision.
+/// Whether this version's restore tool can raise the revision.
 #[must_use]
 pub fn can_bump_revision(version: &Version) -> bool {
     !matches!(version.major_minor_patch(), (3, 4, ..27) | (3, 5, ..10))
 }
 
-/// The shell function `tell_database_status`.
+/// The shell function `tell_database_status`, which reports a database's status for [`database_revision`].
 pub const DATABASE_STATUS_FUNCTION: Fragment =
     Fragment::functions(include_str!("restore/database_status.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// The revision in the answer of `tell_database_status`.
+/// The database's revision, as `tell_database_status` reports it.
 #[must_use]
 pub fn database_revision(output: &Output) -> Option<i64> {
     let status: serde_json::Value = serde_json::from_str(output.value("status")?).ok()?;
-    // An etcd without keys is at revision 1, and the tool says 0.
+    // An etcd without keys is at revision 1, and the tool reports 0.
     Some(status["revision"].as_i64()?.max(1))
 }
 
-/// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
+/// The shell function `restore_data`, which restores a member's data into the subdirectory `restoring` of its data
+/// directory. The script documents its inputs.
 pub const RESTORE_DATA_FUNCTION: Fragment =
     Fragment::functions(include_str!("restore/restore_data.sh"), &[PRIVILEGE_FUNCTIONS]);
 

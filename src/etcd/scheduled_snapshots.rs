@@ -1,8 +1,9 @@
-//! Snapshots that a server takes of its own member, by a timer of systemd's: they go on, and can be restored, whatever becomes of the
-//! machine that runs Terraform.
+//! Snapshots that a server takes of its own member, on a systemd timer. They continue, and can be restored, whatever
+//! happens to the machine that runs Terraform.
 //!
-//! The script does what `etcdctl` on the server can: it takes none of a member that may be behind the cluster or whose data differ, writes
-//! none that is not whole, deletes none before the next one is in place, and leaves room on the disk.
+//! The script uses `etcdctl` on the server. It takes no snapshot of a member that may be behind the cluster or whose
+//! data differs, keeps no incomplete one, deletes none before the next one is in place, and leaves free space on the
+//! disk.
 
 pub mod bucket;
 
@@ -16,9 +17,9 @@ use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_pat
 use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 use bucket::Bucket;
 
-/// How many mebibytes are left free on the disk.
+/// How many mebibytes a snapshot must leave free on the disk.
 const MIN_FREE_SPACE_MIB: u32 = 512;
-/// Folders with files of ours, which go with the member.
+/// Directories whose files the provider deletes with the member, so that they can't hold snapshots.
 const DIRS_DELETED_WITH_MEMBER: [&str; 5] = [
     textfile_metrics::METRICS_DIR,
     "/etc/etcd",
@@ -30,42 +31,44 @@ const DIRS_DELETED_WITH_MEMBER: [&str; 5] = [
 /// The settings of a server's scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotSchedule {
-    /// When, as systemd's calendar expression.
+    /// When snapshots are taken, as a systemd calendar expression.
     pub schedule: String,
-    /// How many stay.
+    /// How many snapshots are kept on the server.
     pub keep: u32,
     pub directory: ServerPath,
-    /// The etcd that runs; its client is beside it.
+    /// The path of the member's etcd binary; etcdctl is next to it.
     pub etcd_binary: ServerPath,
     pub version: Version,
-    /// Where the member listens for clients on the server itself.
+    /// The URL at which the member listens for clients on the server itself.
     pub endpoint: String,
-    /// Whether that takes a certificate.
+    /// Whether `endpoint` requires a client certificate.
     pub uses_tls: bool,
-    /// Where copies of them go.
+    /// The bucket that snapshots are copied to, if any.
     pub bucket: Option<Bucket>,
-    /// Whether their times are written to [`textfile_metrics::METRICS_DIR`].
+    /// Whether the times of the snapshots are published as metrics in [`textfile_metrics::METRICS_DIR`].
     pub publishes_metrics: bool,
 }
 
 impl SnapshotSchedule {
-    /// The folders that the services write to.
+    /// The directories that the snapshot services write to.
     fn writable_dirs(&self) -> Vec<&str> {
         let metrics = self.publishes_metrics.then_some(textfile_metrics::METRICS_DIR);
         std::iter::once(self.directory.as_str()).chain(metrics).collect()
     }
 }
 
-/// Where snapshots go unless the user says otherwise.
+/// The default directory for a cluster's scheduled snapshots on a server.
 #[must_use]
 pub fn default_directory(cluster: &ClusterName) -> String {
     format!("/var/lib/etcd-snapshots/{cluster}")
 }
 
-/// The folder for snapshots.
+/// Parses and validates the directory for scheduled snapshots.
 ///
 /// # Errors
-/// [`PathError`] if the service could not write there, if it is not for them alone, or if it goes with the member.
+///
+/// [`PathError`] if the service could not write there, if it is a system directory, or if it is moved or deleted with
+/// the member.
 pub fn validate_directory(layout: &Layout, chosen: &str) -> Result<ServerPath, PathError> {
     let path = ServerPath::parse(chosen)?;
     let bad = |reason| PathError {
@@ -93,13 +96,13 @@ pub fn validate_directory(layout: &Layout, chosen: &str) -> Result<ServerPath, P
     Ok(path)
 }
 
-/// The timer's name. No cluster's own unit can have it: `@` is in no cluster's name.
+/// The name of the snapshot timer. It can't collide with a member's unit, since no cluster's name has an `@`.
 #[must_use]
 pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot@{cluster}.timer")
 }
 
-/// The name of the service that takes one.
+/// The name of the service that takes a snapshot.
 #[must_use]
 pub fn service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot@{cluster}.service")
@@ -115,7 +118,7 @@ pub fn service_file(cluster: &ClusterName) -> String {
     unit_path(&service_name(cluster))
 }
 
-/// The path of the script: `root`, 0755.
+/// The path of the script that takes a scheduled snapshot: `root`, 0755.
 #[must_use]
 pub fn script_file(layout: &Layout) -> String {
     format!("{}/scheduled-snapshot", layout.etc_dir())
@@ -136,7 +139,8 @@ pub fn render_timer(cluster: &ClusterName, schedule: &str) -> String {
     .to_string()
 }
 
-/// The text of the service. It runs as root, which alone can read root's certificate, and with none of root's capabilities.
+/// The text of the service unit that takes a snapshot. It runs as root, since only root can read the operator's
+/// certificate, but without any capabilities.
 #[must_use]
 pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable_dirs());
@@ -172,12 +176,9 @@ pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sa
     }
 }
 
-/// The folder of etcd's programs.
+/// The directory of the member's etcd binaries.
 fn etcd_binaries_dir(what: &SnapshotSchedule) -> &str {
-    what.etcd_binary
-        .as_str()
-        .rsplit_once('/')
-        .map_or("", |(folder, _)| folder)
+    what.etcd_binary.as_str().rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 #[must_use]

@@ -1,4 +1,4 @@
-//! Snapshot files: etcd's database, and behind it the SHA-256 of all of it, as etcd sends it.
+//! Snapshot files as etcd sends them: its database, followed by the SHA-256 of that database.
 
 mod database;
 pub mod encryption;
@@ -13,50 +13,51 @@ use data_encoding::HEXLOWER;
 
 use super::version::Version;
 
-/// Length of the checksum that etcd appends.
+/// The length in bytes of the checksum that etcd appends to a snapshot.
 const CHECKSUM_LEN: usize = 32;
-/// The database is whole sectors, so a file that has a checksum shows by its length (`hasChecksum` in etcd's `etcdutl/snapshot`).
+/// The database's size is a multiple of this, so a file's length shows whether it has a checksum (`hasChecksum` in
+/// etcd's `etcdutl/snapshot`).
 const SECTOR_SIZE: u64 = 512;
-/// Bytes that are read at once.
+/// How many bytes of a snapshot file are read at once.
 const READ_BUFFER_SIZE: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub size: u64,
     /// SHA-256 of the file, checksum included, in hexadecimal, as `sha256sum` prints it.
     pub sha256: String,
-    /// The revision of the newest change in it.
+    /// The revision of the newest change in the snapshot.
     pub revision: i64,
-    /// The version of etcd that its layout needs at least; from 3.6 on it is written down.
+    /// The oldest etcd version that can read the snapshot's storage format. etcd records it from 3.6 on.
     pub storage_version: Option<String>,
-    /// The version of the cluster that it was taken from, as far as it is in it.
+    /// The version of the cluster that the snapshot was taken from, if the snapshot records it.
     pub cluster_version: Option<String>,
 }
 
 impl SnapshotInfo {
-    /// The minor version of etcd that can read it, and every one before can't.
+    /// The oldest minor version of etcd that can read the snapshot. `None` if the snapshot does not record it.
     #[must_use]
     pub fn min_minor_version(&self) -> Option<u64> {
         Some(Version::parse(self.storage_version.as_deref()?).ok()?.major_minor().1)
     }
 }
 
-/// Why a file is no snapshot that could be restored.
+/// Why a file is not a snapshot that can be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("{path} can't be read: {source}")]
     Unreadable { path: String, source: io::Error },
-    /// It is something else.
+    /// The file is not an etcd snapshot at all.
     #[error("{path} is not a snapshot of etcd: {reason}")]
     NotASnapshot { path: String, reason: &'static str },
-    /// It is a database without the checksum, or not all of it.
+    /// The file is a database without the checksum, or only a part of one.
     #[error(
         "{path} is incomplete: its {size} bytes are not a database followed by a checksum. The file may have been truncated while it was copied. Or the \
          file is a copy of a member's `member/snap/db` and not a snapshot. Without a checksum, the provider can't tell whether such a copy is damaged"
     )]
     Truncated { path: String, size: u64 },
-    /// It was changed since it was taken.
+    /// The file was changed after the snapshot was taken.
     #[error(
         "{path} is damaged: its checksum is {computed_checksum}, but the checksum stored in the file is {stored_checksum}. Copy the file again from its source"
     )]
@@ -68,7 +69,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// The same error about the original of a temporary copy.
+    /// Replaces the path in this error, so that it names the original file and not a temporary copy.
     #[must_use]
     pub fn with_path(mut self, original: &str) -> Self {
         let (Self::Unreadable { path, .. }
@@ -117,9 +118,10 @@ impl SnapshotHasher {
         }
     }
 
-    /// Size and SHA-256 of all of it, if it is whole.
+    /// Verifies the snapshot's trailing checksum, and returns the size and the SHA-256 of the whole file.
     ///
     /// # Errors
+    ///
     /// [`SnapshotError::Truncated`], [`SnapshotError::ChecksumMismatch`]; both name `path`.
     pub fn finish(self, path: &str) -> Result<(u64, String), SnapshotError> {
         let size = self.size;
@@ -144,15 +146,17 @@ impl SnapshotHasher {
 /// The metadata in a snapshot's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseMetadata {
-    /// The revision of the newest change in it.
+    /// The revision of the newest change in the database.
     pub revision: i64,
     pub storage_version: Option<String>,
     pub cluster_version: Option<String>,
 }
 
-/// Reads a snapshot file, all of it: a damaged, cut or foreign one is refused.
+/// Reads a whole snapshot file, verifies its checksum, and describes it. A damaged or truncated file, or one of another
+/// kind, is refused.
 ///
 /// # Errors
+///
 /// [`SnapshotError`].
 pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let name = path.display().to_string();
@@ -184,9 +188,10 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     })
 }
 
-/// Reads what is written down in a snapshot file, without its checksum.
+/// Reads the metadata in a snapshot file, without verifying its checksum.
 ///
 /// # Errors
+///
 /// [`SnapshotError::Unreadable`], [`SnapshotError::NotASnapshot`].
 pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let name = path.display().to_string();

@@ -6,24 +6,26 @@ use time::OffsetDateTime;
 
 use crate::core::topology::ClusterName;
 
-/// Only root writes there, and all users read. `textfile.sh` has the path too.
+/// The directory of the metric files. Only root writes there, and all users read. `textfile.sh` has the path too.
 pub const METRICS_DIR: &str = "/var/lib/etcd-metrics";
-/// The shell functions `publish_time PLACE SECONDS` and `count_attempt PLACE`.
+/// The shell functions `publish_time PLACE SECONDS` and `count_attempt PLACE`, which write the metrics of scheduled
+/// snapshots.
 pub const PUBLISH_FUNCTIONS: &str = include_str!("textfile.sh");
 
-/// All files of a cluster, as a pattern of the shell.
+/// A shell pattern that matches all metric files of a cluster.
 #[must_use]
 pub fn all_files_glob(cluster: &ClusterName) -> String {
     format!("{METRICS_DIR}/{cluster}.*.prom")
 }
 
-/// The file that an apply writes.
+/// The path of the member's metric file, which an apply writes.
 #[must_use]
 pub fn member_file(cluster: &ClusterName) -> String {
     format!("{METRICS_DIR}/{cluster}.member.prom")
 }
 
-/// Its text: when each certificate expires, and the places that are to get snapshots.
+/// The text of the member's metric file: when each certificate expires, and which `places` are to get scheduled
+/// snapshots.
 #[must_use]
 pub fn render_member_metrics(
     cluster: &ClusterName,

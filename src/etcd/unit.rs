@@ -1,12 +1,13 @@
 //! The member's service unit, and the guard that decides how the member may start.
 //!
-//! A start is a decision: a member whose data directory holds a write-ahead log goes on with it, whatever else is there.
-//! Without one it may start only with a permit, and only once: the guard removes the permit durably before etcd is
-//! executed. A founded member whose data directory is gone would otherwise found a second cluster, or vote twice.
+//! A start is a decision: a member whose data directory holds a write-ahead log continues with it, whatever else is
+//! there. Without one it may start only with a permit, and only once: the guard removes the permit durably before etcd
+//! is executed. A member that has lost its data directory would otherwise bootstrap a second cluster, or vote twice.
 //!
-//! The guard runs twice at each start: as root, to decide and to remove permits (`prepare`), and as the member's main process, which becomes etcd
-//! (`run`). So a refusal is the main process's exit status, 78. Only that process's status can tell systemd not to restart. As root it also sees to
-//! the cluster's names in `/etc/hosts`: see [`hosts_file::watcher`].
+//! The guard runs twice at each start: as root, to decide and to remove permits (`prepare`), and as the member's main
+//! process, which becomes etcd (`run`). So a refusal is the main process's exit status, 78. Only that process's status
+//! can tell systemd not to restart. As root it also restores the cluster's names in `/etc/hosts`: see
+//! [`hosts_file::watcher`].
 
 use super::layout::{Layout, ServerPath};
 use super::release::Arch;
@@ -58,7 +59,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         .max_open_files(65536)
         .comment("# Peers are dialled directly: a proxy would make every view the proxy's.")
         .without_proxies();
-    // 3.4 doesn't start elsewhere without being told that this is meant.
+    // etcd 3.4 starts on another architecture only if this variable confirms it.
     if spec.version.minor() == MinorVersion::V3_4 && spec.arch != Arch::Amd64 {
         unit = unit.environment("ETCD_UNSUPPORTED_ARCH", spec.arch);
     }
@@ -84,8 +85,8 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         .to_string()
 }
 
-/// The text of the guard script. `prepare` (as root) decides and leaves a link to the configuration to use in the
-/// runtime folder; `run BINARY` becomes etcd, or refuses with [`REFUSED_EXIT_STATUS`].
+/// The text of the guard script. `prepare` (as root) chooses the configuration file and links to it in the runtime
+/// directory; `run BINARY` executes etcd, or refuses with [`REFUSED_EXIT_STATUS`].
 #[must_use]
 pub fn render_guard(layout: &Layout) -> String {
     format!(

@@ -1,4 +1,4 @@
-//! Checks of a server's certificate that differ from rustls' own in the names alone.
+//! A TLS server certificate verifier that differs from rustls' own only in which names it accepts.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,23 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-/// Whether the certificate that is shown is good for a name, by rustls' own check.
+/// Verifies the presented certificate for one name, with rustls' own check.
 pub(super) type VerifyForName<'a> = dyn Fn(&ServerName<'_>) -> Result<ServerCertVerified, Error> + 'a;
 
-/// Which of several names a certificate has to be for. All else is rustls' own check.
+/// Decides which names a server's certificate may be for. Everything else is left to rustls' own check.
 pub(super) trait NameCheck: Send + Sync {
-    /// Decides, where `name` is the one that was dialled.
+    /// Accepts or rejects the presented certificate. `name` is the name that was dialed, and `is_for` verifies the
+    /// certificate for any name.
     ///
     /// # Errors
-    /// If the certificate is not taken.
+    ///
+    /// If the certificate is rejected.
     fn accept_or_reject(&self, name: &ServerName<'_>, is_for: &VerifyForName<'_>) -> Result<ServerCertVerified, Error>;
 }
 
-/// The check, with names of its own.
+/// A rustls certificate verifier whose choice of acceptable names is delegated to a [`NameCheck`].
 pub(super) struct CustomNameVerifier<N> {
-    /// rustls' own.
+    /// rustls' standard verifier.
     pub webpki_verifier: Arc<WebPkiServerVerifier>,
     pub name_check: N,
 }

@@ -1,4 +1,4 @@
-//! etcd's versions: which are known, which are advised against, and which step may follow which.
+//! etcd's versions: which are known, which are advised against, and which upgrades and downgrades are allowed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,17 +46,17 @@ pub enum VersionError {
     TooOld(String),
 }
 
-/// A version that works, and why another would be better.
+/// Why an etcd version is advised against, although it works.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionWarning {
-    /// Newer than what is known here.
+    /// The version is newer than any that the provider knows.
     NewerThanKnown { version: Version },
-    /// Below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
+    /// The version is below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
     #[strum(serialize = "vulnerable")]
     BelowSecurePatchLevel {
         version: Version,
-        /// The first good patch level of its minor version; none if there is no known one.
+        /// The first patch release of this minor version that has the fix; `None` if none is known.
         first_secure_version: Option<Version>,
     },
 }
@@ -99,11 +99,11 @@ pub enum VersionChange {
     /// Another patch level of the same minor version, in either direction.
     Patch,
     NextMinor,
-    /// Whether that works depends on the cluster.
+    /// A downgrade by one minor version. Whether it works depends on the cluster.
     PreviousMinor,
 }
 
-/// Why a member's version must not change so.
+/// Why a change of a member's version is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionRefusal {
@@ -118,7 +118,8 @@ pub enum VersionRefusal {
         }
     )]
     Downgrade { from: Version, to: Version },
-    /// The cluster has data of etcd's second API. `curl` is a command that reaches the member on its server, and `url` is its URL there.
+    /// The cluster has data of etcd's v2 API. `curl` is a command that reaches the member on its server, and `url` is
+    /// its URL there.
     #[error(
         "the cluster has keys or users of etcd's v2 API, and etcd 3.6 does not start with them. Keep `version` at 3.5, with `enable-v2 = true` in \
          `config`. Move the clients of that API to v3. Then list the v2 keys on a server, as root, and delete each one:\n\n  {curl} {url}/v2/keys/\n  \
@@ -126,7 +127,7 @@ pub enum VersionRefusal {
     )]
     #[strum(serialize = "has-v2-data")]
     HasV2Data { curl: String, url: String },
-    /// More than one minor version at once.
+    /// The upgrade spans more than one minor version.
     #[error(
         "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next_minor} first, and then to {to}"
     )]
@@ -158,10 +159,11 @@ pub enum VersionRefusal {
 }
 
 impl Version {
-    /// Takes a version as users and etcd write it: three numbers, perhaps with a "v" in front and a pre-release.
+    /// Parses a version as users and etcd write it: three numbers, optionally with a "v" in front and a pre-release.
     ///
     /// # Errors
-    /// [`VersionError`] if it isn't one, or is older than 3.4.
+    ///
+    /// [`VersionError`] if it is malformed, or older than 3.4.
     pub fn parse(text: &str) -> Result<Self, VersionError> {
         let malformed = || VersionError::Malformed(text.to_owned());
         let number = text.strip_prefix('v').unwrap_or(text);
@@ -175,7 +177,7 @@ impl Version {
         Ok(Self(version))
     }
 
-    /// The minor version whose rules hold for this one.
+    /// The known minor version whose rules apply to this version. A newer one gets the rules of the newest.
     #[must_use]
     pub fn minor(&self) -> MinorVersion {
         match (self.0.major, self.0.minor) {
@@ -186,7 +188,7 @@ impl Version {
         }
     }
 
-    /// Its major and minor version: (3, 5) for 3.5.16.
+    /// The major and minor version numbers: (3, 5) for 3.5.16.
     #[must_use]
     pub fn major_minor(&self) -> (u64, u64) {
         (self.0.major, self.0.minor)
@@ -198,7 +200,7 @@ impl Version {
         (self.0.major, self.0.minor, self.0.patch)
     }
 
-    /// Whether its minor version is newer than the rules that are known.
+    /// Whether this minor version is newer than any whose rules the provider knows.
     #[must_use]
     pub fn is_newer_than_known(&self) -> bool {
         (self.0.major, self.0.minor) > (3, MinorVersion::NEWEST.number())
@@ -370,21 +372,21 @@ mod tests {
             parse_version("3.6.11").classify_change_to(&parse_version("3.7.1")),
             Ok(VersionChange::NextMinor)
         );
-        let said = |from: &str, to: &str| {
+        let reported = |from: &str, to: &str| {
             parse_version(from)
                 .classify_change_to(&parse_version(to))
                 .unwrap_err()
                 .to_string()
         };
-        assert!(said("3.5.25", "3.6.14").contains("Set `version` to 3.5.26 or a later"));
-        assert!(said("3.6.10", "3.7.1").contains("Set `version` to 3.6.11 or a later"));
-        assert!(said("3.5.33", "3.7.1").contains("to the latest 3.6 first"));
+        assert!(reported("3.5.25", "3.6.14").contains("Set `version` to 3.5.26 or a later"));
+        assert!(reported("3.6.10", "3.7.1").contains("Set `version` to 3.6.11 or a later"));
+        assert!(reported("3.5.33", "3.7.1").contains("to the latest 3.6 first"));
         assert_eq!(
             parse_version("3.7.1").classify_change_to(&parse_version("3.6.14")),
             Ok(VersionChange::PreviousMinor)
         );
-        assert!(said("3.7.1", "3.6.10").contains("Set `version` to 3.6.11 or a later"));
-        assert!(said("3.6.16", "3.5.16").contains("Set `version` to 3.5.26 or a later"));
-        assert!(said("3.7.1", "3.5.33").contains("Set `version` to 3.7.1 again"));
+        assert!(reported("3.7.1", "3.6.10").contains("Set `version` to 3.6.11 or a later"));
+        assert!(reported("3.6.16", "3.5.16").contains("Set `version` to 3.5.26 or a later"));
+        assert!(reported("3.7.1", "3.5.33").contains("Set `version` to 3.7.1 again"));
     }
 }

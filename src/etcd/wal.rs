@@ -1,19 +1,20 @@
-//! The beginning of a write-ahead log, which says whose it is. PURE.
+//! Reads the member ID and the cluster ID from the beginning of a write-ahead log. PURE.
 //!
-//! Source: etcd `server/storage/wal/encoder.go` (a frame is a length and a record) and `walpb`. A segment begins with a record of its checksum
-//! and one of metadata, which is etcd's `Metadata { NodeID, ClusterID }`.
+//! Source: etcd `server/storage/wal/encoder.go` (a frame is a length and a record) and `walpb`. A segment begins with a
+//! record of its checksum and one of metadata, which is etcd's `Metadata { NodeID, ClusterID }`.
 
 use crate::host::Fragment;
 use prost::Message;
 
-/// A POSIX shell function: `has_log DATA`.
+/// The shell function `has_log DATA`, which tests whether a data directory has a write-ahead log.
 pub const HAS_WAL_FUNCTION: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
 
-/// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_from_hex`] decodes its answer.
+/// The shell function `tell_log_head DATA [COMMAND...]`, which reports the first bytes of the write-ahead log.
+/// [`member_id_from_hex`] decodes them.
 pub const REPORT_WAL_HEAD_FUNCTION: Fragment =
     Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_WAL_FUNCTION]);
 
-/// How much of a segment is enough.
+/// How many bytes at the start of a segment are enough to contain its metadata.
 pub const HEAD_LEN: usize = 128;
 
 const METADATA_RECORD_TYPE: i64 = 1;
@@ -36,12 +37,12 @@ struct WalMetadata {
     cluster_id: Option<u64>,
 }
 
-/// The ID of the member whose log this is, from the first bytes of a segment; `None` if they don't say.
+/// The ID of the member that wrote a log, from the first bytes of a segment; `None` if they have no metadata.
 pub fn member_id(head: &[u8]) -> Option<u64> {
     parse_metadata(head)?.member_id
 }
 
-/// The ID of its cluster, from the same bytes in hexadecimal.
+/// The ID of the cluster that a log belongs to, from the first bytes of a segment in hexadecimal.
 pub fn cluster_id_from_hex(text: &str) -> Option<u64> {
     parse_metadata(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)?.cluster_id
 }
@@ -50,7 +51,8 @@ fn parse_metadata(mut head: &[u8]) -> Option<WalMetadata> {
     loop {
         let (length, rest) = head.split_first_chunk::<8>()?;
         let field = u64::from_le_bytes(*length);
-        // The lower 56 bits are the record's length. If the top bit is set, the lowest three of the top byte are the length of the padding.
+        // The lower 56 bits are the record's length. If the top bit is set, the lowest three of the top byte are the
+        // length of the padding.
         let record = usize::try_from(field & 0x00ff_ffff_ffff_ffff).ok()?;
         let padding = if field >> 63 == 1 {
             usize::try_from(field >> 56 & 0x7).ok()?
@@ -67,7 +69,7 @@ fn parse_metadata(mut head: &[u8]) -> Option<WalMetadata> {
     }
 }
 
-/// The same, from those bytes in hexadecimal.
+/// The ID of the member that wrote a log, from the first bytes of a segment in hexadecimal.
 pub fn member_id_from_hex(text: &str) -> Option<u64> {
     member_id(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
 }

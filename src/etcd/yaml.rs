@@ -1,9 +1,10 @@
-//! Configuration files as servers have them. PURE.
+//! Parses the YAML configuration files that servers have. PURE.
 //!
-//! A server may send any file, so all that one can cost is bounded: its length, how deep it nests, and how much its aliases repeat. An alias repeats
-//! all of its anchor, so a file of ten kilobytes can expand to gigabytes. No file for etcd or k3s was ever written in this way.
+//! A server may send any file, so its cost is bounded: its length, how deep it nests, and how much its aliases repeat.
+//! An alias repeats all of its anchor, so a file of ten kilobytes can expand to gigabytes. No real file for etcd or k3s
+//! is written in this way.
 //!
-//! etcd turns its file into JSON and reads that. So do we: [`Options`] are an object of JSON.
+//! etcd converts its file to JSON and reads that. So does this module: [`Options`] is a JSON object.
 
 mod scalar;
 
@@ -15,7 +16,7 @@ use serde_json::Value;
 /// The options of a file, by name.
 pub type Options = serde_json::Map<String, Value>;
 
-/// The longest file that is read. A large one of etcd's has a few kilobytes.
+/// The size limit of a YAML file. A large one of etcd's has a few kilobytes.
 const MAX_FILE_BYTES: usize = 256 << 10;
 /// How deep lists and sections may nest. etcd's nest two levels deep.
 const MAX_NESTING_DEPTH: usize = 32;
@@ -28,31 +29,32 @@ pub enum YamlError {
     InvalidSyntax(#[from] ScanError),
     #[error("its lists and sections nest deeper than {MAX_NESTING_DEPTH} levels")]
     TooDeep,
-    /// Its aliases expand to too much data.
+    /// The file's aliases expand to too much data.
     #[error("its YAML aliases expand to too much text")]
     AliasesExpandTooMuch,
-    /// It has two values for one option.
+    /// The file has two values for one option.
     #[error("the option {0:?} appears twice")]
     DuplicateKey(String),
-    /// It merges one section into another.
+    /// The file merges one mapping into another with `<<`.
     #[error("it merges sections with \"<<\", which is not supported: write the options out")]
     UnsupportedMergeKey,
     /// An option's name is a list or a section.
     #[error("an option's name is a list or a section instead of a string")]
     KeyIsNotAString,
-    /// A value has a type of its own.
+    /// A value has a tag that is not in YAML's core schema.
     #[error("a value has the tag {0:?}, which is not supported")]
     UnsupportedTag(String),
     #[error("it has more than one document")]
     MultipleDocuments,
-    /// It is YAML, but something else.
+    /// The file is valid YAML, but its top level is not a mapping of options.
     #[error("it is not a map of options and their values")]
     NotAMapping,
 }
 
-/// The options of a file; none if it is empty.
+/// Parses a YAML file into its options. An empty file has none.
 ///
 /// # Errors
+///
 /// [`YamlError`].
 pub fn parse_options(text: &str) -> Result<Options, YamlError> {
     if text.len() > MAX_FILE_BYTES {
@@ -65,17 +67,17 @@ pub fn parse_options(text: &str) -> Result<Options, YamlError> {
     }
 }
 
-/// A list or section that has not ended yet.
+/// A sequence or mapping whose end the parser has not reached yet.
 struct OpenCollection {
     contents: CollectionContents,
     anchor_id: usize,
-    /// The remaining budget when it began.
+    /// The remaining budget when the collection began.
     budget_at_start: usize,
 }
 
 enum CollectionContents {
     List(Vec<Value>),
-    /// And the name whose value comes next.
+    /// The entries so far, and the key whose value comes next.
     Mapping(Options, Option<String>),
 }
 
@@ -88,7 +90,8 @@ struct AnchoredValue {
 struct ValueBuilder {
     open_collections: Vec<OpenCollection>,
     anchors: HashMap<usize, AnchoredValue>,
-    /// How much may still be read: a few times what was written, at most.
+    /// How much data may still be produced. It starts at a few times the file's length, which limits the expansion of
+    /// aliases.
     remaining_budget: usize,
     root_value: Option<Value>,
 }

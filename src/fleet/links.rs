@@ -1,4 +1,4 @@
-//! Makes the links of servers that are `outbound_only` ([`crate::core::topology::links`]).
+//! Sets up the SSH links of `outbound_only` servers ([`crate::core::topology::links`]).
 //!
 //! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
 
@@ -32,7 +32,7 @@ use files::{
     parse_keys_by_server, peer_route_unit_name, relay_link_unit_name, sshd_config,
 };
 
-/// The script that removes links from a server.
+/// The shell functions that remove SSH links from a server.
 const REMOVE_LINKS_FUNCTIONS: Fragment = Fragment::functions(include_str!("links/forget.sh"), &[MOUNT_FUNCTIONS]);
 const KEYS_ARE_DUE_FUNCTION: &str = include_str!("links/keys_due.sh");
 const REPORT_DAMAGED_FILES_SCRIPT: Fragment =
@@ -47,16 +47,17 @@ const GENERATE_KEYS_SCRIPT: Fragment = Fragment::commands(
 );
 const AWAIT_LINKS_SCRIPT: Fragment = Fragment::commands(include_str!("links/await.sh"), &[PRIVILEGE_FUNCTIONS]);
 
+/// Sets up and removes the SSH links of one cluster.
 pub(crate) struct LinkReconciler<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     pub traffic: LinkTraffic<'a>,
-    /// If the servers have noted another text, their keys are replaced.
+    /// The value of the rotation trigger. Servers that have recorded a different one get new keys.
     pub key_rotation: Option<&'a str>,
-    /// The servers that had links before.
+    /// The servers that had links before this change.
     pub previously_linked_servers: BTreeSet<String>,
-    /// The links of servers that leave, which relays still take.
+    /// The links of servers that leave the cluster, which their relays still accept.
     pub links_of_leaving_servers: ssh_access::RetainedLinks,
     pub timeout: Duration,
 }
@@ -66,18 +67,18 @@ pub(crate) struct LinkReconciler<'a> {
 pub(crate) struct FailedLink {
     /// The server whose member can't be reached.
     pub unreachable_server: String,
-    /// The server that does not reach it.
+    /// The server that can't reach that member.
     pub source_server: String,
-    /// The server that connects to the relay.
+    /// The `outbound_only` server that opens the link to the relay.
     pub outbound_server: String,
     pub relay: String,
     pub relay_endpoint: Endpoint,
     pub reason: String,
-    /// Whether a firewall may be the cause. Otherwise `why` says what to do.
+    /// Whether a firewall may be the cause. Otherwise `reason` includes the remedy.
     pub may_be_blocked: bool,
 }
 
-/// The value of `links`: which server carries which.
+/// The value of the attribute `links`: the relays of each `outbound_only` server. Null if there are none.
 pub(crate) fn links_attribute_value(topology: &Topology) -> Value {
     let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
     let taken: BTreeMap<String, Value> = relays_by_outbound_server(topology)
@@ -96,7 +97,8 @@ pub(crate) fn check_plan_keeps_ssh_access(connections: &Connections, prior: &Val
     ssh_access::check_bastion_relays(connections, prior, planned)
 }
 
-/// The name in the folder and the units. No cluster's name has an underscore.
+/// The name that this cluster's links have in directories and units. For k3s it has the prefix `k3s_`, which is
+/// unambiguous since no cluster's name has an underscore.
 fn link_set_name(topology: &Topology, traffic: LinkTraffic<'_>) -> String {
     match traffic {
         LinkTraffic::EtcdPeers => topology.cluster_name().to_string(),
@@ -104,7 +106,8 @@ fn link_set_name(topology: &Topology, traffic: LinkTraffic<'_>) -> String {
     }
 }
 
-/// Has a script answer `link-keys-due`, if this server's keys are to be replaced, and `stopped` for each of `$units` that has a damaged file.
+/// Extends a script so that it reports `link-keys-due` if this server's link keys are due for rotation, and `stopped`
+/// for each of `$units` that has a damaged file.
 pub(crate) fn add_observe_steps(script: Script, topology: &Topology, traffic: LinkTraffic<'_>) -> Script {
     let script = script.set("links", format!("{LINKS_DIR}/{}", link_set_name(topology, traffic)));
     script
@@ -113,7 +116,7 @@ pub(crate) fn add_observe_steps(script: Script, topology: &Topology, traffic: Li
         .include(REPORT_DAMAGED_FILES_SCRIPT)
 }
 
-/// The warnings for a server with stopped services, or with keys that are to be replaced.
+/// The warnings for a server with stopped link services, or with keys that are due for rotation.
 pub(crate) fn drift_warnings(server: &str, stopped_services: &[String], keys_due: bool) -> Vec<Diagnostic> {
     let stopped_services = (!stopped_services.is_empty()).then_some(SharedWarning::LinkServicesStopped {
         server,
@@ -123,7 +126,7 @@ pub(crate) fn drift_warnings(server: &str, stopped_services: &[String], keys_due
     stopped_services.into_iter().chain(due).map(Diagnostic::from).collect()
 }
 
-/// The services of the links of a server.
+/// The names of the link services that a server should have.
 pub(crate) fn unit_names_for_server(topology: &Topology, traffic: LinkTraffic<'_>, server: &str) -> Vec<String> {
     let all = links_by_server(topology, traffic);
     let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
@@ -133,7 +136,7 @@ pub(crate) fn unit_names_for_server(topology: &Topology, traffic: LinkTraffic<'_
     units.into_iter().map(|unit| unit.name).collect()
 }
 
-/// The servers that have to do with links.
+/// The servers that take part in any SSH link.
 pub(crate) fn servers_with_links(topology: &Topology) -> BTreeSet<String> {
     links_by_server(topology, LinkTraffic::EtcdPeers)
         .keys()
@@ -142,16 +145,16 @@ pub(crate) fn servers_with_links(topology: &Topology) -> BTreeSet<String> {
 }
 
 impl LinkReconciler<'_> {
-    /// Makes all links as they are to be, and takes away those that are not. Returns those that did not come up.
+    /// Sets up all desired links, and removes those that are no longer needed. Returns the links that did not come up.
     ///
-    /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
+    /// Keys are rotated in two rounds: all servers accept the next keys before any server uses them.
     pub(crate) async fn reconcile(&self) -> Vec<FailedLink> {
         let mut all = links_by_server(self.topology, self.traffic);
-        for (relay, keepers) in &self.links_of_leaving_servers {
+        for (relay, outbound_servers) in &self.links_of_leaving_servers {
             all.entry(relay.clone())
                 .or_default()
                 .accepted_from
-                .extend(keepers.clone());
+                .extend(outbound_servers.clone());
         }
         let unlinked = self.servers_matching(|name| {
             self.previously_linked_servers.contains(name) && all.keys().all(|linked| linked.as_str() != name)
@@ -166,10 +169,12 @@ impl LinkReconciler<'_> {
         }
     }
 
-    /// Ends the links that were kept for servers that leave, unless one of these is still the cluster's.
+    /// Closes the links that were kept for leaving servers, unless one of those servers is still in `remaining`.
     pub(crate) async fn close_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
-        let mut keepers = self.links_of_leaving_servers.values().flat_map(BTreeMap::keys);
-        if !self.links_of_leaving_servers.is_empty() && !keepers.any(|keeper| remaining.contains(keeper.as_str())) {
+        let mut outbound_servers = self.links_of_leaving_servers.values().flat_map(BTreeMap::keys);
+        if !self.links_of_leaving_servers.is_empty()
+            && !outbound_servers.any(|outbound_server| remaining.contains(outbound_server.as_str()))
+        {
             let (previously_linked_servers, links_of_leaving_servers) =
                 (self.previously_linked_servers.clone(), ssh_access::RetainedLinks::new());
             LinkReconciler {
@@ -182,7 +187,8 @@ impl LinkReconciler<'_> {
         }
     }
 
-    /// Returns the links that are down, and whether there are next keys that all servers accept.
+    /// Generates keys, installs files and waits for the links on all servers, once; `switch` starts to use the next
+    /// keys. Returns the links that are down, and whether there are next keys that all servers accept.
     async fn reconcile_round(&self, all: &BTreeMap<ServerName, ServerLinks>, switch: bool) -> (Vec<FailedLink>, bool) {
         let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
         let servers = self.servers_matching(|name| of.contains_key(name));
@@ -195,18 +201,19 @@ impl LinkReconciler<'_> {
                 keys.get(name).is_some_and(Result::is_ok) && of[name].1.accepted_from.is_empty() != relays
             })
         };
-        let (keepers, relays) = (having_keys(false), having_keys(true));
+        let (outbound_servers, relays) = (having_keys(false), having_keys(true));
         let (mut put, mut down) = (ResultsByServer::new(), ResultsByServer::new());
-        // A connection keeps the rights that it began with, so relays come first. But with other keys they end links, and SSH to a keeper may use one.
+        // A connection keeps the permissions that it began with, so relays come first. But when keys switch, relays
+        // close links, and SSH to an `outbound_only` server may use one.
         for servers in if switch {
-            [&keepers, &relays]
+            [&outbound_servers, &relays]
         } else {
-            [&relays, &keepers]
+            [&relays, &outbound_servers]
         } {
             let work = |name, host| async move { self.install_on_host(&host, of[name].0, of[name].1, keys).await };
             put.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
         }
-        for servers in [&relays, &keepers] {
+        for servers in [&relays, &outbound_servers] {
             let work = |name, host| async move { self.wait_and_list_down_ends(&host, of[name].1).await };
             down.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
         }
@@ -222,13 +229,14 @@ impl LinkReconciler<'_> {
         link_set_name(self.topology, self.traffic)
     }
 
-    fn servers_matching(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
+    fn servers_matching(&self, desired: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| wanted(name));
+        servers.retain(|name, _| desired(name));
         servers
     }
 
-    /// Takes everything away that links need on these servers: first where they are kept, as we may come by them.
+    /// Removes all link files and services from the servers that `on` selects. Relays come last, since the provider may
+    /// reach the other servers through them.
     pub(crate) async fn remove_from_servers(&self, on: impl Fn(&str) -> bool) {
         let all = links_by_server(self.topology, self.traffic);
         let taking = |name: &str| {
@@ -301,7 +309,7 @@ impl LinkReconciler<'_> {
         let Some(place) = self.topology.servers().get(server) else {
             return Ok(());
         };
-        // A server that could not be asked keeps what others know of it.
+        // For a server that could not be queried, the keys that this server already knows stay.
         let key = |kind: TrustFile, name: &str| {
             let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
             let fresh = own.map(|keys| match kind {
@@ -366,7 +374,8 @@ impl LinkReconciler<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    /// The servers whose SSH a relay leads to, each with the near end for that.
+    /// The servers whose SSH port is forwarded to this relay, each with the local address on the relay that leads
+    /// there.
     fn forwarded_ssh_addresses<'l>(&self, links: &'l ServerLinks) -> Vec<(&'l ServerName, SocketAddr)> {
         let end = |name| {
             Some((
@@ -374,14 +383,14 @@ impl LinkReconciler<'_> {
                 link_local_end(self.topology.servers().get(name)?.ssh_port_on_relay()?),
             ))
         };
-        let keepers = links
+        let outbound_servers = links
             .accepted_from
             .keys()
             .filter(|name| links.local_ends.contains_key(*name));
-        keepers.filter_map(end).collect()
+        outbound_servers.filter_map(end).collect()
     }
 
-    /// The near ends that don't listen on a server, or lead to no SSH server.
+    /// Waits for the local ends of a server's links, and returns those that don't listen or that lead to no SSH server.
     async fn wait_and_list_down_ends(
         &self,
         host: &Host,

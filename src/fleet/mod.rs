@@ -1,11 +1,11 @@
 //! The servers of a cluster and their members, for etcd and k3s alike.
 //!
-//! * [`servers`]: this process's connections, and questions to all servers.
-//! * [`members`]: questions and requests to the members of a running cluster.
-//! * [`links`]: the tunnels of servers that only dial out.
+//! * [`servers`]: this process's connections, and queries to all servers.
+//! * [`members`]: queries and requests to the members of a running cluster.
+//! * [`links`]: the SSH links of `outbound_only` servers.
 //! * [`scripts`]: shell functions for a cluster's files on a server.
-//! * [`newest_objects`]: which object of Terraform's came last in this process.
-//! * [`run_notes`], [`terraform_command`]: what the other processes of this run plan, and what Terraform was told to do.
+//! * [`newest_objects`]: which Terraform object was created last in this process.
+//! * [`run_notes`], [`terraform_command`]: what the other processes of this run plan, and Terraform's command line.
 
 pub mod links;
 pub mod members;

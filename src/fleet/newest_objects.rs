@@ -1,46 +1,51 @@
-//! The objects that this process has created or planned.
+//! Records the Terraform objects that this process has created or planned for each resource.
 
 use crate::core::membership::object_id::TerraformObjectId;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// Which object each thing belongs to, as far as this process has created or planned it.
+/// The newest Terraform object for each resource (a member, a user, a key…), as far as this process has created or
+/// planned it.
 #[derive(Default)]
 pub struct NewestObjects {
     owners_by_resource: Mutex<HashMap<String, Option<TerraformObjectId>>>,
-    /// The objects of each thing that a plan keeps, and those that it deletes.
+    /// For each resource, the object that a plan keeps and the object that a plan deletes.
     kept_and_deleted_by_resource: Mutex<HashMap<String, [Option<Option<TerraformObjectId>>; 2]>>,
-    /// Whether this process makes the plans of several runs, as `terraform test` has it.
+    /// Whether this process serves more than one run, as under `terraform test`.
     has_had_several_runs: AtomicBool,
 }
 
 impl NewestObjects {
-    /// Notes to which object a thing belongs; says what was noted before.
-    pub fn record_owner(&self, thing: &str, object: Option<TerraformObjectId>) -> Option<Option<TerraformObjectId>> {
+    /// Records which Terraform object owns a resource, and returns the previous record.
+    pub fn record_owner(
+        &self,
+        resource_key: &str,
+        object: Option<TerraformObjectId>,
+    ) -> Option<Option<TerraformObjectId>> {
         let mut objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
-        objects.insert(thing.to_owned(), object)
+        objects.insert(resource_key.to_owned(), object)
     }
 
-    /// Puts back what was noted before.
-    pub fn restore_owner(&self, thing: &str, before: Option<Option<TerraformObjectId>>) {
+    /// Restores the record that [`Self::record_owner`] returned.
+    pub fn restore_owner(&self, resource_key: &str, before: Option<Option<TerraformObjectId>>) {
         let mut objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
         match before {
-            Some(before) => objects.insert(thing.to_owned(), before),
-            None => objects.remove(thing),
+            Some(before) => objects.insert(resource_key.to_owned(), before),
+            None => objects.remove(resource_key),
         };
     }
 
-    /// Another run begins, so earlier plans no longer count.
+    /// Records that another Terraform run begins in this process, so that earlier plans no longer count.
     pub fn begin_run(&self) {
         self.has_had_several_runs.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that a plan keeps this object of the thing, or deletes it. Returns whether it does both: an import gave the object a second address.
-    /// An object that was imported has no identity before its first apply.
+    /// Records that a plan keeps or deletes this object of the resource. Returns whether the plan does both, which
+    /// means that an import gave the object a second address. An imported object has no ID before its first apply.
     pub(crate) fn record_plan_and_detect_duplicate(
         &self,
-        thing: &str,
+        resource_key: &str,
         object: Option<&TerraformObjectId>,
         goes: bool,
     ) -> bool {
@@ -48,12 +53,12 @@ impl NewestObjects {
             .kept_and_deleted_by_resource
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let of_thing = planned.entry(thing.to_owned()).or_default();
+        let of_thing = planned.entry(resource_key.to_owned()).or_default();
         of_thing[usize::from(goes)] = Some(object.cloned());
         matches!(of_thing, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
     }
 
-    /// Forgets the plans if they may be those of an earlier run. Returns whether it did.
+    /// Forgets the recorded plans if they may be those of an earlier run. Returns whether it did.
     pub(crate) fn forget_plans_of_earlier_runs(&self) -> bool {
         let later_run = self.has_had_several_runs.load(Ordering::Relaxed);
         if later_run {
@@ -65,10 +70,10 @@ impl NewestObjects {
         later_run
     }
 
-    /// Whether the thing belongs to a newer object; `None` where this process does not know.
-    pub fn is_superseded(&self, thing: &str, own: Option<&TerraformObjectId>) -> Option<bool> {
+    /// Whether a newer Terraform object than `own` owns the resource; `None` if this process does not know.
+    pub fn is_superseded(&self, resource_key: &str, own: Option<&TerraformObjectId>) -> Option<bool> {
         let objects = self.owners_by_resource.lock().unwrap_or_else(PoisonError::into_inner);
-        objects.get(thing).map(|newest| newest.as_ref() != own)
+        objects.get(resource_key).map(|newest| newest.as_ref() != own)
     }
 }
 

@@ -1,6 +1,8 @@
-//! The command line of the Terraform that started this process. The protocol does not say whether a plan is part of a destroy.
+//! The command line of the Terraform that started this process. The protocol does not reveal whether a plan is part of
+//! a destroy.
 //!
-//! The apply of a saved plan has none of the options that the plan was made with. So a block must plan the same values with and without them.
+//! The apply of a saved plan has none of the options that the plan was made with. So a block must plan the same values
+//! with and without them.
 
 use std::sync::LazyLock;
 
@@ -15,7 +17,7 @@ struct TerraformCommand {
     replaces_cluster: bool,
 }
 
-/// `None` if the system does not tell.
+/// The command line of the parent Terraform process. `None` if the operating system does not reveal it.
 static PARENT_COMMAND: LazyLock<Option<TerraformCommand>> = LazyLock::new(|| {
     Some(TerraformCommand::parse(&platform::parent_arguments()?, |name| {
         std::env::var(name).ok()
@@ -23,7 +25,8 @@ static PARENT_COMMAND: LazyLock<Option<TerraformCommand>> = LazyLock::new(|| {
 });
 
 impl TerraformCommand {
-    /// `variable` reads the environment, from which Terraform takes further options.
+    /// Parses Terraform's arguments. `variable` reads environment variables, since Terraform takes further options from
+    /// `TF_CLI_ARGS`.
     fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
         let words = || arguments.iter().skip(1).map(String::as_str);
         let name = words().find(|word| matches!(*word, "plan" | "apply" | "destroy" | "test"));
@@ -36,10 +39,10 @@ impl TerraformCommand {
             .filter_map(|word| word.strip_prefix("--").or_else(|| word.strip_prefix('-')))
             .collect();
         // As in Go's `flag`, the last one counts.
-        let switch = |wanted: &str| {
+        let switch = |desired: &str| {
             options.iter().rev().find_map(|option| {
                 let (name, value) = option.split_once('=').unwrap_or((option, "true"));
-                (name == wanted).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
+                (name == desired).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
             })
         };
         let replaces = |block: &str| switch("replace").is_some() && all.iter().any(|word| word.contains(block));
@@ -54,22 +57,25 @@ impl TerraformCommand {
     }
 }
 
-/// Whether the command has `-refresh=false`, if the system tells. The apply of a saved plan refreshes nothing either, and does not have it.
+/// Whether Terraform's command line has `-refresh=false`; `None` if it is unknown. The apply of a saved plan refreshes
+/// nothing either, but does not have that option.
 pub fn has_refresh_false_option() -> Option<bool> {
     PARENT_COMMAND.map(|command| command.skips_refresh)
 }
 
-/// Whether the command destroys. Terraform plans the configuration first, and a refusal there would stop the destroy.
+/// Whether Terraform's command is a destroy. Terraform first makes a normal plan, and a refusal there would stop the
+/// destroy.
 pub fn is_destroy() -> bool {
     PARENT_COMMAND.is_some_and(|command| command.is_destroy)
 }
 
-/// Whether the command has `-replace` for a k3s server. A block does not know its address, so it can't tell whether it is that one.
+/// Whether Terraform's command line has `-replace` for any k3s server. A block does not know its address, so it can't
+/// tell whether it is that one.
 pub(crate) fn replaces_k3s_server() -> bool {
     PARENT_COMMAND.is_some_and(|command| command.replaces_k3s_server)
 }
 
-/// The same for an `etcd_cluster`.
+/// Whether Terraform's command line has `-replace` for any `etcd_cluster`.
 pub(crate) fn replaces_cluster() -> bool {
     PARENT_COMMAND.is_some_and(|command| command.replaces_cluster)
 }

@@ -1,4 +1,4 @@
-//! The methods of the SSH handshake: those that this side takes, and those that a server offers. PURE.
+//! The algorithms of the SSH handshake: those that the provider accepts, and those that a server offers. PURE.
 
 /// Host key algorithms, the best first. SHA-1 and DSA are left out, as OpenSSH does since 8.8.
 pub(super) const HOST_KEYS: &[&str] = &[
@@ -10,7 +10,7 @@ pub(super) const HOST_KEYS: &[&str] = &[
     "rsa-sha2-256",
 ];
 
-/// The same with certificates.
+/// Host key algorithms with certificates, the best first.
 pub(super) const HOST_CERTIFICATES: &[&str] = &[
     "ssh-ed25519-cert-v01@openssh.com",
     "ecdsa-sha2-nistp256-cert-v01@openssh.com",
@@ -20,8 +20,8 @@ pub(super) const HOST_CERTIFICATES: &[&str] = &[
     "rsa-sha2-256-cert-v01@openssh.com",
 ];
 
-/// Key exchanges, the best first; libssh2 leaves out those that it was built without, and adds the mark of a strict exchange itself.
-/// SHA-1 and the group of 1024 bits are left out.
+/// Key exchanges, the best first; libssh2 leaves out those that it was built without, and adds the mark of a strict
+/// exchange itself. SHA-1 and the group of 1024 bits are left out.
 pub(super) const KEY_EXCHANGES: &[&str] = &[
     "mlkem768x25519-sha256",
     "mlkem768nistp256-sha256",
@@ -37,7 +37,8 @@ pub(super) const KEY_EXCHANGES: &[&str] = &[
     "diffie-hellman-group14-sha256",
 ];
 
-/// Ciphers, the best first. Those in CBC mode are left out (CVE-2008-5161), and so are RC4 and the ones with blocks of 64 bits.
+/// Ciphers, the best first. Those in CBC mode are left out (CVE-2008-5161), and so are RC4 and the ones with blocks of
+/// 64 bits.
 pub(super) const CIPHERS: &[&str] = &[
     "aes256-gcm@openssh.com",
     "aes128-gcm@openssh.com",
@@ -55,9 +56,9 @@ pub(super) const MACS: &[&str] = &[
     "hmac-sha2-512",
 ];
 
-/// The longest packet that has to be understood (RFC 4253, 6.1).
+/// The size of the largest SSH packet that an implementation has to accept (RFC 4253, 6.1).
 const MAX_PACKET_BYTES: usize = 35_000;
-/// Messages that may come before the one that is looked for: IGNORE and DEBUG.
+/// The SSH messages that may precede `SSH_MSG_KEXINIT`, and are skipped: IGNORE and DEBUG.
 const SKIPPED_MESSAGE_TYPES: [u8; 2] = [2, 4];
 const KEXINIT: u8 = 20;
 
@@ -66,7 +67,7 @@ const KEXINIT: u8 = 20;
 pub struct ServerOffer {
     key_exchanges: Vec<String>,
     host_keys: Vec<String>,
-    /// To the server, and from it.
+    /// The offered ciphers for each direction: client to server, and server to client.
     ciphers: [Vec<String>; 2],
     macs: [Vec<String>; 2],
 }
@@ -75,13 +76,13 @@ pub struct ServerOffer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OfferParseResult {
     Incomplete,
-    /// All of it is there.
+    /// The server's offer has arrived completely.
     Complete(ServerOffer),
-    /// It is no offer, and will be none.
+    /// The bytes are not a valid offer, and more bytes won't change that.
     Invalid,
 }
 
-/// A kind of method of which both sides have none in common.
+/// A kind of algorithm, such as ciphers, for which client and server have nothing in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlgorithmMismatch {
     pub kind: &'static str,
@@ -91,7 +92,7 @@ pub struct AlgorithmMismatch {
 }
 
 impl ServerOffer {
-    /// Reads what a server sends first: its version, and its offer.
+    /// Parses the first bytes that an SSH server sends: its version line and its offer of algorithms.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> OfferParseResult {
         let mut rest = bytes;
@@ -151,7 +152,7 @@ impl ServerOffer {
         })
     }
 
-    /// The kinds of which this side takes nothing that the server offers.
+    /// Returns the kinds of algorithm for which the provider supports nothing that the server offers.
     #[must_use]
     pub fn mismatches(&self) -> Vec<AlgorithmMismatch> {
         let mut gaps = Vec::new();
@@ -186,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// As a server sends it.
+    /// Encodes a banner, a version line and an offer of these algorithm lists, as a server sends them.
     fn encode_server_offer(lists: [&str; 6]) -> Vec<u8> {
         let mut payload = vec![KEXINIT];
         payload.extend([7; 16]);

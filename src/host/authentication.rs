@@ -1,4 +1,5 @@
-//! From a fresh socket to an authenticated session: handshake, host key, credentials. Blocks; it runs on a thread of its own.
+//! Turns a new socket into an authenticated SSH session: handshake, host key check and credentials. This code blocks,
+//! so it runs on its own thread.
 
 mod changed_key;
 
@@ -20,17 +21,18 @@ use changed_key::ExpectedKeySource;
 const PINNED_KEY_ORIGIN: &str = "the pinned host key";
 const SAME_RUN_KEY_ORIGIN: &str = "shown earlier in this run";
 
-/// The host key that a machine showed in the handshake.
+/// The host key that a server presented in the handshake.
 #[derive(Clone, Debug)]
 pub(super) struct PresentedHostKey {
     pub(super) key: HostKey,
-    /// The lines of known_hosts files that could have said which key is right, and can't be used. Empty where the key is known.
+    /// The known_hosts lines that may be about this server but can't be used, each with the reason. Empty if the key is
+    /// known.
     pub(super) unusable_known_hosts_lines: Vec<String>,
 }
 
 pub(super) struct LoginFailure {
     pub(super) error: ConnectError,
-    /// Whether the methods of both sides may have nothing in common.
+    /// Whether the handshake may have failed because client and server have no algorithm in common.
     pub(super) may_lack_common_algorithm: bool,
 }
 
@@ -43,16 +45,16 @@ impl From<ConnectError> for LoginFailure {
     }
 }
 
-/// Handshake and authentication over `socket`, within `time` for each answer. `seen_before` is the key that this machine showed earlier
-/// in this process: it may not change.
+/// Performs the SSH handshake over `socket`, checks the host key and authenticates. `time` limits the wait for each
+/// response. `earlier_key` is the key that this server presented earlier in this process, which must not change.
 pub(super) fn handshake_and_authenticate(
     target: &Target,
     socket: Socket,
     time: Duration,
-    seen_before: Option<&HostKey>,
+    earlier_key: Option<&HostKey>,
 ) -> Result<(Session, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
-    let known = load_known_keys(target, seen_before)?;
+    let known = load_known_keys(target, earlier_key)?;
     let broken = |step: &'static str, fault: TransportError| match (server.clone(), fault) {
         (server, TransportError::TimedOut) => ConnectError::TimedOut {
             server,
@@ -77,7 +79,7 @@ pub(super) fn handshake_and_authenticate(
         )
         .into());
     };
-    // Before this, nothing that is secret is sent.
+    // No secret is sent before the host key has passed this check.
     let unusable_known_hosts_lines = match known.ca_keys() {
         [] => verify_host_key(target, &known, &key)?,
         _ => verify_host_key_with_cas(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
@@ -94,7 +96,7 @@ pub(super) fn handshake_and_authenticate(
 }
 
 /// Collects the machine's known host keys. The known_hosts files are read for a pinned key too: they may revoke it.
-fn load_known_keys(target: &Target, seen_before: Option<&HostKey>) -> Result<KnownKeys, ConnectError> {
+fn load_known_keys(target: &Target, earlier_key: Option<&HostKey>) -> Result<KnownKeys, ConnectError> {
     let unusable = |detail: String| ConnectError::HostKeySourceUnreadable {
         server: target.to_string(),
         detail,
@@ -103,7 +105,7 @@ fn load_known_keys(target: &Target, seen_before: Option<&HostKey>) -> Result<Kno
         .map_err(|(path, error)| unusable(format!("{} can't be read: {error}", path.display())))?;
     let (host, port) = target.known_hosts_host_and_port();
     let known = KnownKeys::from_entries(entries, host, port).map_err(|error| unusable(error.to_string()))?;
-    if let Some(key) = seen_before {
+    if let Some(key) = earlier_key {
         return Ok(known.with_pinned_key(key.clone(), SAME_RUN_KEY_ORIGIN));
     }
     Ok(match pinned_key(target)? {
@@ -122,7 +124,7 @@ fn pinned_key(target: &Target) -> Result<Option<HostKey>, ConnectError> {
     target.host_key_policy.pinned().map(parse).transpose()
 }
 
-/// Whether a machine that showed `key` is the one whose key is pinned, if one is.
+/// Checks that the presented `key` is the target's pinned host key. Succeeds if no key is pinned.
 pub(super) fn check_pinned_key(target: &Target, key: &HostKey) -> Result<(), ConnectError> {
     match pinned_key(target)? {
         Some(pinned) => verify_host_key(
@@ -135,8 +137,9 @@ pub(super) fn check_pinned_key(target: &Target, key: &HostKey) -> Result<(), Con
     }
 }
 
-/// The algorithms of the known keys first: a machine has several keys, and shows the one that is asked for. A machine may have only a certificate
-/// to show. Without an authority, the key in that is judged like any other.
+/// Orders the host key algorithms for the handshake, with those of the known keys first: a server has several keys, and
+/// presents the one that the client prefers. A server may have only a certificate. If no CA is known, the key in that
+/// certificate is checked like any other.
 fn preferred_host_key_algorithms(known: &KnownKeys) -> Vec<&'static str> {
     let algorithms = known.trusted_algorithms();
     let is_known = |method: &&str| {
@@ -155,7 +158,7 @@ fn preferred_host_key_algorithms(known: &KnownKeys) -> Vec<&'static str> {
     }
 }
 
-/// Says that none of the known_hosts files exists, if that is so.
+/// Returns a message for each known_hosts file, if a file is expected and none of them exists.
 fn missing_known_hosts_messages(target: &Target) -> Vec<String> {
     let files = target.host_key_policy.known_hosts();
     let is_expected = target.host_key_origin.known_hosts_is_explicit || !target.host_key_policy.accepts_new();
@@ -168,7 +171,8 @@ fn missing_known_hosts_messages(target: &Target) -> Vec<String> {
     }
 }
 
-/// Whether the machine may be believed; with the lines that could have said more.
+/// Checks the presented host key against the known keys and the target's policy. If it accepts a new key, it returns
+/// the known_hosts lines that could not be used.
 fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<Vec<String>, ConnectError> {
     let (server, presented_key) = (target.to_string(), Box::new(key.clone()));
     match known.check_key(key) {
@@ -209,7 +213,8 @@ fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<
     }
 }
 
-/// A known key is right without a certificate. An unknown one is refused without one, also with `accept_new`: the user has named an authority.
+/// Checks the host key of a server for which known_hosts names a CA. A known key needs no certificate. An unknown key
+/// needs a valid one, even with `accept_new`.
 fn verify_host_key_with_cas(
     target: &Target,
     known: &KnownKeys,
@@ -252,22 +257,23 @@ fn verify_host_key_with_cas(
     })
 }
 
-/// Tries the credentials in order. Asks for the server's methods only after all have failed, since that costs a round trip.
+/// Authenticates with the target's credentials, in order. Queries the server's authentication methods only after all
+/// have failed, since that costs a round trip.
 fn authenticate(
     session: &impl Transport,
     target: &Target,
     broken: impl FnOnce(TransportError) -> ConnectError,
 ) -> Result<(), ConnectError> {
     let (mut failed_attempts, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
-    let mut judged = Vec::new();
+    let mut refused_keys = Vec::new();
     let offer = |credential: &Credential| {
-        let attempts = session.try_credential(&target.user, credential, &judged);
+        let attempts = session.try_credential(&target.user, credential, &refused_keys);
         // Each refusal counts towards `MaxAuthTries`, so an agent does not offer the key of a file again.
         if let (Credential::PrivateKey { key, certificates, .. }, Some(AuthOutcome::Refused(_))) =
             (credential, attempts.last())
         {
-            judged.extend(Identity::from_private_key(key.expose()));
-            judged.extend(certificates.iter().filter_map(|text| Identity::from_public_key(text)));
+            refused_keys.extend(Identity::from_private_key(key.expose()));
+            refused_keys.extend(certificates.iter().filter_map(|text| Identity::from_public_key(text)));
         }
         attempts
     };

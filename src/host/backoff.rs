@@ -1,5 +1,5 @@
-//! Fewer dials to a machine that keeps rejecting them. `ufw limit` rejects the sixth connection within 30 s and counts rejected ones too, so a caller
-//! that waits for a machine would keep itself blocked.
+//! Slows down connection attempts to a server that keeps rejecting them. `ufw limit` rejects the sixth connection
+//! within 30 s and counts rejected ones too, so a caller that waits for a server would keep itself blocked.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use super::errors::ConnectError;
 
-/// How long a machine is dialled as often as callers ask.
+/// How long after the first rejection a server is still dialed as often as callers request.
 const UNTHROTTLED_PERIOD: Duration = Duration::from_secs(30);
-/// The time between two dials after that.
+/// The time between two dials once [`UNTHROTTLED_PERIOD`] has passed.
 const THROTTLED_DIAL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The dials that a machine has rejected in a row.
+/// Tracks the consecutive connection attempts that a server has rejected, to throttle further ones.
 #[derive(Default)]
 pub(super) struct Backoff(Option<RejectionStreak>);
 
@@ -23,7 +23,7 @@ struct RejectionStreak {
 }
 
 impl Backoff {
-    /// The last error, if it is too early for another dial.
+    /// Fails with the last connection error if it is too early for another dial.
     pub(super) fn check_may_dial(&self, now: Instant) -> Result<(), ConnectError> {
         match &self.0 {
             Some(rejected)
@@ -59,7 +59,8 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    /// The second at which a caller that asks each second gets past `ufw limit`, to a machine whose sshd listens from `up` on.
+    /// Simulates a caller that retries each second against `ufw limit`, and returns the second at which it connects.
+    /// The server's sshd listens from second `up` on.
     fn seconds_until_connected(up: u64) -> Option<u64> {
         let (began, mut backoff, mut dials) = (Instant::now(), Backoff::default(), Vec::new());
         let rejected = ConnectError::Unreachable {

@@ -1,26 +1,29 @@
-//! Reads a machine's clock from a script that prints `date_first=$(date +%s.%N)` first and `date_last=…` last. PURE.
+//! Computes a server's clock offset from a script that reports `date_first=$(date +%s.%N)` first and `date_last=…`
+//! last. PURE.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::output::Output;
 
-/// The end of the year 9999.
+/// The last second of the year 9999, as a Unix time. A later time from a server is invalid.
 const MAX_UNIX_SECONDS: i64 = 253_402_300_799;
 
-/// The line whose answer [`ClockOffset::from_single_reading`] reads.
+/// The script line that reports the server's time, for [`ClockOffset::from_single_reading`].
 pub(super) const REPORT_CLOCK_SCRIPT: &str = "tell clock \"$(date +%s.%N)\"\n";
 
-/// A machine's clock against ours.
+/// The difference between a server's clock and the local clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockOffset {
-    /// The machine's clock minus ours, in milliseconds.
+    /// The server's clock minus the local clock, in milliseconds.
     pub ms: i64,
-    /// How much of that may be wrong: half of what the answer took on its way, and a second where the machine's `date` knows no parts of one.
+    /// The maximum error of `ms`: half of the network round trip, plus one second if the server's `date` prints no
+    /// fractions.
     pub uncertainty_ms: i64,
 }
 
 impl ClockOffset {
-    /// From what the script printed and when the answer was there by our clock. `None` if there are no dates in it.
+    /// Computes the offset from the times that a script reported at its start and its end, and the local time at which
+    /// its output was `received`. `None` if a time is missing.
     ///
     /// Counts the time outside the script as network delay, half in each direction.
     pub fn from_two_readings(output: &Output, received: SystemTime) -> Option<Self> {
@@ -38,7 +41,8 @@ impl ClockOffset {
         })
     }
 
-    /// From a single date, which the script read at some moment while it ran.
+    /// Estimates the offset from one time that the script read at some moment while it ran. `None` if the script
+    /// reported no valid time.
     pub(super) fn from_single_reading(output: &Output, received: SystemTime) -> Option<Self> {
         let (theirs, _) = output.value("clock").and_then(parse_unix_millis)?;
         let half = i64::try_from(output.elapsed.as_millis() / 2).ok()?;
@@ -50,10 +54,11 @@ impl ClockOffset {
     }
 }
 
-/// `1700000000.123456789`, or with anything but digits behind the point. The flag says whether there were parts of a second.
+/// Parses the output of `date`, such as `1700000000.123456789`, into milliseconds. The flag is `false` if the fraction
+/// is missing or not numeric.
 fn parse_unix_millis(date: &str) -> Option<(i64, bool)> {
     let (seconds, fraction) = date.trim().split_once('.').unwrap_or((date.trim(), ""));
-    // A clock that is beyond this is none, and would not fit into what is computed of it.
+    // A later time is invalid, and would overflow the calculations.
     let seconds: i64 = seconds
         .parse()
         .ok()

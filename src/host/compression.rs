@@ -1,4 +1,4 @@
-//! Compresses an upload piece by piece, as far as that saves time. `gzip -d` reads the pieces as one file.
+//! Compresses an upload chunk by chunk, as far as that saves time. `gzip -d` reads the chunks as one file.
 
 use std::io::{self, Write as _};
 use std::time::Duration;
@@ -6,12 +6,13 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// About how many bytes a second gzip's usual level takes. On a faster line that level would be what users wait for.
+/// The approximate throughput of gzip's default level. On a faster network, that level would slow the upload down.
 const GZIP_BYTES_PER_SECOND: u64 = 20_000_000;
-/// The buffers on the way take about so much at once, however slow the line is.
+/// About how many bytes the buffers on the way to the server accept at once, however slow the network is.
 const NETWORK_BUFFER_BYTES: u64 = 8 << 20;
 
-/// The level for the next piece. `waited` is how long the line has held up the first `bytes` of the file.
+/// Chooses the compression level for the next chunk. `waited` is how long the network has delayed the first `bytes` of
+/// the file.
 pub(super) fn choose_level(bytes: u64, waited: Duration) -> Compression {
     if waited > Duration::from_millis(bytes / (GZIP_BYTES_PER_SECOND / 1000)) {
         Compression::default()
@@ -22,9 +23,9 @@ pub(super) fn choose_level(bytes: u64, waited: Duration) -> Compression {
     }
 }
 
-pub(super) fn gzip_chunk(piece: &[u8], level: Compression) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(piece.len()), level);
-    encoder.write_all(piece)?;
+pub(super) fn gzip_chunk(chunk: &[u8], level: Compression) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(chunk.len()), level);
+    encoder.write_all(chunk)?;
     encoder.finish()
 }
 

@@ -1,4 +1,5 @@
-//! From a target to an authenticated connection: name, TCP or bastion, handshake; and patience with a machine that is only being created.
+//! Opens an authenticated connection to a target: name resolution, TCP or bastion, and handshake. Retries while a new
+//! server is still starting.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -17,25 +18,28 @@ use super::target::Target;
 use crate::host::platform::{Socket, Stream};
 use crate::host::ssh::{ConnectionStatus, QuickAck, SessionSocket, Ssh};
 
-/// The longest that one attempt may take: a machine that drops packets must not eat all of the patience.
+/// The time limit of one connection attempt, so that a server that drops packets does not use up the overall timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest that a machine may take to answer a dial: two of its packets may get lost (Linux sends them again after 1 s and 3 s).
-/// One that is there answers in a round trip.
+/// The time limit for opening a TCP connection. It allows for two lost packets (Linux resends after 1 s and 3 s). A
+/// running server responds in one round trip.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between attempts at first; it grows to the other.
+/// The first delay between connection attempts. It doubles up to [`MAX_RETRY_DELAY`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// Pause after the server has refused the credentials. OpenSSH 9.8 and later adds 5 s of penalty for each such login, and takes no more
-/// connections from 15 s on (`PerSourcePenalties` in sshd_config(5)).
+/// Pause after the server has refused the credentials. OpenSSH 9.8 and later adds 5 s of penalty for each such login,
+/// and takes no more connections from 15 s on (`PerSourcePenalties` in sshd_config(5)).
 const REFUSED_LOGIN_DELAY: Duration = Duration::from_secs(6);
-/// A cloud's agent may add the key some seconds after the SSH server starts. fail2ban bans at the fifth refusal (`maxretry`).
+/// How many refused logins end the retries. A cloud's agent may add the key some seconds after the SSH server starts,
+/// but fail2ban bans at the fifth refusal (`maxretry`).
 const MAX_REFUSED_LOGINS: u32 = 4;
-/// How long a fault of the configuration is retried: a name without an address, or a bastion that forbids forwarding. Both may be new.
+/// How long to retry an error that is probably a misconfiguration: a name that does not resolve, or a bastion that
+/// forbids forwarding. The name or the bastion may just have been created.
 const CONFIG_ERROR_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// From one address of a name to the next when the first doesn't answer (RFC 8305 suggests 250 ms).
+/// How long to wait for one address of a host name before also dialing the next (RFC 8305 suggests 250 ms).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
 
-/// Until when an error is hoped to pass. A name that was only just made may not be known everywhere yet; one that is misspelt never is.
+/// Returns the time until which `error` is retried. DNS errors and forbidden forwarding get less time: a new name may
+/// still be propagating, but a misspelled one never resolves.
 fn retry_deadline(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
     match error.root_cause() {
         ConnectError::Resolve { .. } | ConnectError::BastionForbidsForwarding { .. } => {
@@ -45,7 +49,8 @@ fn retry_deadline(error: &ConnectError, started: Instant, deadline: Instant) -> 
     }
 }
 
-/// One attempt after the other until `deadline`, when `retry`; else one.
+/// Repeats `attempt` with growing delays until it succeeds, fails permanently or reaches `deadline`. Makes only one
+/// attempt unless `retry` is set.
 pub(super) async fn connect_with_retries<T, F>(
     server: &str,
     deadline: Instant,
@@ -91,7 +96,7 @@ where
             refusals += 1;
         }
         if Instant::now() + pause >= deadline || refusals == MAX_REFUSED_LOGINS {
-            // An attempt that the end of all patience cut off says less than the one before it.
+            // An attempt that the deadline cut off is less informative than the previous one.
             let cut_off = until == deadline && matches!(error, ConnectError::TimedOut { .. });
             // A server that has refused us too often ends further connections without a reason.
             let reason = refused.or(before.filter(|_| cut_off)).unwrap_or(error);
@@ -107,10 +112,10 @@ where
     }
 }
 
-/// The wire for an SSH session on top of a TCP connection.
+/// Opens a direct TCP connection to the target, and returns the socket for its SSH session.
 pub(super) async fn dial(
     target: &Target,
-    fate: Arc<ConnectionStatus>,
+    status: Arc<ConnectionStatus>,
     until: Instant,
 ) -> Result<SessionSocket, ConnectError> {
     let server = target.to_string();
@@ -147,11 +152,11 @@ pub(super) async fn dial(
     };
     tcp.set_nodelay(true).map_err(unusable)?;
     let (reader, writer) = tcp.into_split();
-    SessionSocket::connected_to(tokio::io::join(QuickAck(reader), writer), fate).map_err(unusable)
+    SessionSocket::connected_to(tokio::io::join(QuickAck(reader), writer), status).map_err(unusable)
 }
 
 impl Target {
-    /// Whether a TCP connection to its SSH port opens within the time.
+    /// Whether a TCP connection to the target's SSH port opens within the given time.
     pub async fn accepts_tcp_connections(&self, within: Duration) -> bool {
         let opening = async {
             connect_to_any_address(
@@ -167,7 +172,7 @@ impl Target {
     }
 }
 
-/// All addresses of a name, the next one starting before the last has failed. (Tunnels and sessions live on whichever came first.)
+/// Dials all `addresses` with staggered starts, and returns the first connection that opens.
 async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<TcpStream> {
     use futures::stream::{FuturesUnordered, StreamExt as _};
     let mut dials: FuturesUnordered<_> = addresses
@@ -188,13 +193,14 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
     Err(last)
 }
 
-/// Handshake and authentication over `wire`; gives up at `until`.
+/// Performs the SSH handshake and authentication, and returns the connection and the presented host key. Gives up at
+/// `until`.
 pub(super) async fn log_in(
     target: &Target,
-    wire: SessionSocket,
-    fate: Arc<ConnectionStatus>,
+    session_socket: SessionSocket,
+    status: Arc<ConnectionStatus>,
     until: Instant,
-    seen_before: Option<HostKey>,
+    earlier_key: Option<HostKey>,
     spare_channel: bool,
 ) -> Result<(Ssh, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
@@ -204,12 +210,12 @@ pub(super) async fn log_in(
         step: "preparing",
         detail: error.to_string(),
     };
-    let breaker = SocketShutdownGuard(Some(wire.socket.try_clone().map_err(broken)?));
-    let watched = wire.try_clone().map_err(broken)?;
+    let breaker = SocketShutdownGuard(Some(session_socket.socket.try_clone().map_err(broken)?));
+    let watched = session_socket.try_clone().map_err(broken)?;
     let time = until.saturating_duration_since(asked).max(Duration::from_millis(1));
     let owned = target.clone();
     let thread = tokio::task::spawn_blocking(move || {
-        handshake_and_authenticate(&owned, wire.socket, time, seen_before.as_ref())
+        handshake_and_authenticate(&owned, session_socket.socket, time, earlier_key.as_ref())
     });
     let timed_out = || ConnectError::TimedOut {
         server: server.clone(),
@@ -224,9 +230,9 @@ pub(super) async fn log_in(
             step: "performing the SSH handshake",
             detail: error.to_string(),
         })?
-        // If we ended the connection, our reason says more than libssh2's error.
-        .map_err(|error| match fate.abort_reason() {
-            Some(reason) if fate.is_permanent_failure() => LoginFailure::from(ConnectError::Misconfigured {
+        // If the provider closed the connection, its reason is more informative than libssh2's error.
+        .map_err(|error| match status.abort_reason() {
+            Some(reason) if status.is_permanent_failure() => LoginFailure::from(ConnectError::Misconfigured {
                 server: server.clone(),
                 detail: format!("{reason}. Install that program on the machine that runs Terraform, or correct the SSH configuration"),
             }),
@@ -237,20 +243,21 @@ pub(super) async fn log_in(
             }),
             None => error,
         })?;
-    fate.mark_logged_in();
-    let ssh = Ssh::start(session, watched, target.keep_alive_interval, fate, spare_channel).map_err(broken)?;
+    status.mark_logged_in();
+    let ssh = Ssh::start(session, watched, target.keep_alive_interval, status, spare_channel).map_err(broken)?;
     breaker.disarm();
     Ok((ssh, shown))
 }
 
-/// Asks a machine, over a fresh wire, which methods it offers, after a handshake found none in common. `None` if that is not the reason.
+/// Reads the algorithms that a server offers, over a new socket, after a failed handshake. Returns an error that names
+/// the mismatches, or `None` if there are none.
 pub(super) async fn diagnose_algorithm_mismatch(
     target: &Target,
-    wire: SessionSocket,
+    session_socket: SessionSocket,
     until: Instant,
 ) -> Option<ConnectError> {
-    wire.socket.set_nonblocking(true).ok()?;
-    let mut socket = Stream::from_std(wire.socket).ok()?;
+    session_socket.socket.set_nonblocking(true).ok()?;
+    let mut socket = Stream::from_std(session_socket.socket).ok()?;
     let asking = async {
         socket.write_all(b"SSH-2.0-terraform_provider_etcd\r\n").await.ok()?;
         let mut bytes = Vec::new();
@@ -275,7 +282,7 @@ pub(super) async fn diagnose_algorithm_mismatch(
     })
 }
 
-/// Ends the connection when its maker gives up: the thread that blocks on it then returns.
+/// Shuts the socket down when dropped, so that the thread that blocks on it returns if the login is abandoned.
 struct SocketShutdownGuard(Option<Socket>);
 
 impl SocketShutdownGuard {
@@ -366,7 +373,8 @@ mod tests {
         );
     }
 
-    /// A server as of OpenSSH 9.8: each refused login adds a penalty, and from 15 s of it on no connection is taken.
+    /// Connects to a simulated OpenSSH 9.8 server, which adds a penalty for each refused login and drops connections
+    /// from 15 s of penalty on. Returns the result and the number of dropped connections.
     async fn connect_to_penalizing_server(
         each: Duration,
         knows_the_key_after: Duration,

@@ -1,52 +1,52 @@
 //! Errors of connections, scripts, tunnels and uploads.
 //!
-//! Every message names the machine, says what was seen, and what to do where that isn't plain.
+//! Every message names the server, states what was observed, and gives advice if the remedy is not obvious.
 
 use std::time::Duration;
 
 use super::algorithms::AlgorithmMismatch;
 use super::known_hosts::HostKey;
 
-/// The step of [`ConnectError::TimedOut`] that a firewall makes fail.
+/// The `step` of [`ConnectError::TimedOut`] for opening the TCP connection, where a firewall is the likely cause.
 pub(super) const TCP_CONNECT_STEP: &str = "opening a TCP connection";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The name has no address.
+    /// The host name can't be resolved to an address.
     #[error(
         "{server}: the name {host} can't be resolved: {detail}. Check the name's spelling, and that the name resolves on the machine that runs Terraform"
     )]
     Resolve {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         host: String,
         detail: String,
     },
-    /// Nothing listens there, or there is no way there.
+    /// The TCP connection failed: nothing listens on the port, or there is no route to the server.
     #[error(
         "{server}: no TCP connection: {detail}. Check that the machine is up, that the SSH port is right, and that firewalls let it through"
     )]
     Unreachable {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         detail: String,
     },
     #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == TCP_CONNECT_STEP { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
     TimedOut {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         step: &'static str,
         waited: Duration,
     },
-    /// The connection ended, or didn't speak SSH.
+    /// The connection ended during the login, or the server did not speak SSH.
     #[error("{server}: the SSH connection failed while {step}: {detail}")]
     ConnectionBroken {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         step: &'static str,
         detail: String,
     },
-    /// A machine of which no key is known.
+    /// No host key is known for the server, and the policy does not accept new keys.
     #[error(
         "{server}: its host key is not known: the server presented {} ({}). Compare that fingerprint with what `ssh-keygen -lf \
          /etc/ssh/ssh_host_*_key.pub` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
@@ -55,32 +55,30 @@ pub enum ConnectError {
         .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.to_openssh_line(), .presented_key.to_openssh_line(), format_unusable_lines(.unusable_lines)
     )]
     HostKeyUnknown {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// Its name in known_hosts files.
+        /// The server's name in known_hosts files.
         known_hosts_name: String,
-        /// The key that it showed.
         presented_key: Box<HostKey>,
-        /// Lines about it in known_hosts files that can't be used, each with the reason.
+        /// The known_hosts lines about the server that can't be used, each with the reason.
         unusable_lines: Vec<String>,
     },
-    /// A known_hosts file has an authority for the machine, and that does not vouch for it.
+    /// A known_hosts file names a CA for the server, but the server presented no valid certificate from that CA.
     #[error(
         "{server}: {ca_lines} names an SSH CA for this server, but {reason}. Nothing was sent. Sign the server's host key for this name. Or check the \
          fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
         .presented_key.fingerprint(), .presented_key.to_openssh_line()
     )]
     HostKeyNotCertified {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// The files and lines of the authorities.
+        /// The known_hosts files and lines that name the CAs.
         ca_lines: String,
-        /// The flaw of its certificate.
+        /// What is wrong with the server's host certificate.
         reason: String,
-        /// The key that it showed.
         presented_key: Box<HostKey>,
     },
-    /// Another key than the known one. Never retried.
+    /// The server presented a different host key than the known one. This error is never retried.
     #[error(
         "{server}: ITS HOST KEY HAS CHANGED: expected {}, but the server presented {}. Either the machine was reinstalled, or another machine intercepts \
          the connection. Nothing was sent. Compare the new fingerprint with what `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` \
@@ -88,13 +86,11 @@ pub enum ConnectError {
         .expected_fingerprints.join(" or "), .presented_key.fingerprint()
     )]
     HostKeyChanged {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// Fingerprints of the keys that are known.
         expected_fingerprints: Vec<String>,
-        /// Where they are known from, and what to run if the change is right.
+        /// Where the expected keys came from, and what to run if the change is legitimate.
         advice: String,
-        /// The key that it showed.
         presented_key: Box<HostKey>,
     },
     /// A key that a known_hosts file marks `@revoked`.
@@ -103,40 +99,39 @@ pub enum ConnectError {
         .presented_key.fingerprint()
     )]
     HostKeyRevoked {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// File and line.
+        /// The known_hosts file and line that revoke the key.
         revoking_line: String,
-        /// The key that it showed.
         presented_key: Box<HostKey>,
     },
-    /// The source of the known host keys can't be read.
+    /// A known_hosts file or the pinned host key can't be read.
     #[error("{server}: {detail}")]
     HostKeySourceUnreadable {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// Which file or text, and why.
+        /// The file or text that can't be read, and the reason.
         detail: String,
     },
-    /// Both sides have no method in common. Nothing was sent.
+    /// Client and server have no algorithm in common. No credential was sent.
     #[error("{server}: {}. Enable one of these in the server's sshd_config", .mismatches.iter().map(describe_algorithm_mismatch).collect::<Vec<_>>().join("; "))]
     NoCommonAlgorithm {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// Each kind of method that is missing.
+        /// One entry for each kind of algorithm, such as ciphers, that has no match.
         mismatches: Vec<AlgorithmMismatch>,
     },
-    /// The machine let none of the credentials in.
+    /// The server accepted none of the credentials.
     #[error(
         "{server}: authentication failed. Tried: {}. The server accepts: {server_methods}. Check the user and its key or password in `ssh`",
         if .failed_attempts.is_empty() { "nothing (no credentials were given)".to_owned() } else { .failed_attempts.join("; ") }
     )]
     Authentication {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// Each method, with why it failed.
+        /// Each authentication method that was tried, with the reason for its failure.
         failed_attempts: Vec<String>,
-        /// The methods that the server names.
+        /// The authentication methods that the server accepts.
         server_methods: String,
     },
     /// None of the credentials could be tried. The fault is local, so a retry won't help.
@@ -146,45 +141,45 @@ pub enum ConnectError {
         if .credential_errors.is_empty() { "no credentials were given".to_owned() } else { .credential_errors.join("; ") }
     )]
     NoUsableCredentials {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// Each credential, with what is wrong with it.
         credential_errors: Vec<String>,
-        /// The methods that the server names.
+        /// The authentication methods that the server accepts.
         server_methods: String,
     },
-    /// The bastion can't be entered, or doesn't lead further.
+    /// The connection or the login to the bastion failed.
     #[error("{server}: its bastion: {source}")]
     Bastion {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// The error of that connection.
+        /// The error of the connection to the bastion.
         #[source]
         source: Box<ConnectError>,
     },
     /// The bastion refused to open a connection to the machine.
     #[error("{server}: the bastion {bastion} could not reach the server: {detail}")]
     BastionRefused {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         bastion: String,
         detail: String,
     },
-    /// The bastion forwards no connection to the machine, and has no shell that could carry one.
+    /// The bastion does not forward connections to the server, and has no shell that could relay one.
     #[error(
         "{server}: the bastion {bastion} does not forward connections to the server: {detail}. Allow forwarding in the bastion's sshd_config \
          (`AllowTcpForwarding local`, `PermitOpen`)"
     )]
     BastionForbidsForwarding {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         bastion: String,
         detail: String,
     },
-    /// A setting here or there allows no connection, so a retry won't help.
+    /// A setting on this machine or on the server prevents the connection, so a retry won't help.
     #[error("{server}: {detail}")]
     Misconfigured {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// The setting, and how to correct it.
         detail: String,
@@ -193,19 +188,19 @@ pub enum ConnectError {
     GaveUp {
         attempts: u32,
         waited: Duration,
-        /// Why the server refused us, if it did; else the last attempt's error.
+        /// The server's refusal, if there was one. Otherwise the error of the last attempt.
         #[source]
         reason: Box<ConnectError>,
     },
     #[error("{server}: stopped on request while connecting")]
     Cancelled {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
     },
 }
 
 impl ConnectError {
-    /// The error of the machine that it is about, which may be a bastion, in the attempt that says most.
+    /// Returns the underlying error, without the wrappers for bastions and for exhausted retries.
     pub fn root_cause(&self) -> &Self {
         match self {
             Self::Bastion { source: inner, .. } | Self::GaveUp { reason: inner, .. } => inner.root_cause(),
@@ -213,7 +208,8 @@ impl ConnectError {
         }
     }
 
-    /// Whether the machine, or its bastion, answered and refused us, or is one that we must refuse: that is not for want of an answer.
+    /// Whether the error is a rejection and not a lack of response: the server or its bastion refused the login, or the
+    /// provider refused the host key or the settings.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::HostKeyUnknown { .. }
@@ -237,8 +233,8 @@ impl ConnectError {
         }
     }
 
-    /// Whether a machine that is only just being created may fail in this way. Authentication counts: cloud-init may
-    /// not have written the key yet. A wrong host key never does.
+    /// Whether a server that is still being created may fail in this way, so that a retry can help. Failed
+    /// authentication counts, since cloud-init may not have written the key yet. A wrong host key never does.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Resolve { .. }
@@ -265,7 +261,7 @@ impl ConnectError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BecomeRootError {
-    /// Not root, and sudo is not to be used.
+    /// The SSH user is not root, and sudo is disabled in the configuration.
     #[error(
         "the SSH user isn't root, and sudo is disabled. Set `ssh.user` to root, or remove `ssh.sudo.enabled = false`"
     )]
@@ -300,7 +296,7 @@ pub enum BecomeRootError {
         "sudo did not accept the password. Set the right password in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD"
     )]
     SudoPasswordWrong,
-    /// `Defaults requiretty`.
+    /// sudo requires a terminal, because the sudoers file has `Defaults requiretty`.
     #[error("sudo wants a terminal (`Defaults requiretty` in the sudoers file): switch that off for this user")]
     SudoNeedsTerminal,
     #[error("the root shell did not start: {message}")]
@@ -316,68 +312,69 @@ pub enum RunError {
     Connect(#[from] ConnectError),
     #[error("{server}: {source}")]
     BecomeRoot {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         #[source]
         source: BecomeRootError,
     },
-    /// The connection ended before the script's result came. When `sent`, the script runs to its end over there.
+    /// The connection ended before the script's result arrived. If `sent` is true, the script still runs to completion
+    /// on the server.
     #[error("{server}: the connection was lost {} \"{title}\": {detail}", if *.sent { "while running" } else { "before it could run" })]
     ConnectionLost {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         /// Whether all of the script was sent.
         sent: bool,
         detail: String,
     },
-    /// The answer was longer than any of the provider's scripts gives. The connection is not used again.
+    /// The script's output exceeded a size limit. The connection is not used again.
     #[error(
         "{server}: \"{title}\" returned {exceeded_limit}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
          scripts prints that much: check that server's login scripts and its sshd"
     )]
     OutputTooLarge {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         /// Names the limit that was exceeded, and its size.
         exceeded_limit: String,
     },
-    /// No result within the script's time. It may still be running over there.
+    /// The script did not finish within its time limit. It may still be running on the server.
     #[error("{server}: \"{title}\" did not finish within {}s (it may still be running on the server). If the server is only slow, raise \
         `timeouts`, and apply again", waited.as_secs())]
     TimedOut {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         waited: Duration,
     },
-    /// The script was not sent.
+    /// An earlier script was still running on the server, so this one was not sent.
     #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step is still running on the server. Wait for that step to finish, and apply \
         again", waited.as_secs())]
     Busy {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         waited: Duration,
     },
-    /// The script ended with another exit code than 0.
+    /// The script ended with a nonzero exit code.
     #[error("{server}: \"{title}\" failed with exit code {exit_code}{}", if .last_lines.is_empty() { String::new() } else { format!(":\n  {}", .last_lines) })]
     Failed {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         exit_code: i32,
-        /// The last lines of its standard error (or output, where that is empty).
+        /// The last lines of the script's standard error, or of its standard output if there are none.
         last_lines: String,
     },
-    /// The script ran, but its answer can't be used.
+    /// The script ran, but the values that it reported can't be parsed.
     #[error(
         "{server}: the output of \"{title}\" can't be used: {parse_error}. Either the server is damaged, or it is not the server that you expect. Check the \
          server's address, and log in to check the machine"
     )]
     InvalidReport {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
         parse_error: super::reported_values::ReportParseError,
@@ -385,7 +382,7 @@ pub enum RunError {
     /// The user asked to stop, and the script had not been sent.
     #[error("{server}: stopped on request before \"{title}\"")]
     Cancelled {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         title: String,
     },
@@ -405,12 +402,12 @@ impl RunError {
 pub enum TunnelError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The machine refused to open it, or no process listens there.
+    /// The SSH server refused to open the tunnel, or no process listens at the destination.
     #[error("{server}: no SSH tunnel to {address} could be opened on the server: {detail}")]
     Refused {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
-        /// `address:port` on the machine.
+        /// The tunnel's destination as seen from the server, as `address:port`.
         address: String,
         detail: String,
         /// Whether the SSH server's settings forbid the forwarding.
@@ -418,7 +415,7 @@ pub enum TunnelError {
     },
     #[error("{server}: stopped on request while opening a tunnel")]
     Cancelled {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
     },
 }
@@ -433,12 +430,12 @@ pub enum UploadError {
         #[source]
         source: std::io::Error,
     },
-    /// Other bytes than expected arrived; nothing was put in place.
+    /// The uploaded file has a different checksum than expected, so it was not installed.
     #[error(
         "{server}: {path} arrived with sha256 {actual} instead of {expected}; this step changed nothing. Apply again to repeat the upload"
     )]
     ChecksumMismatch {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         path: String,
         /// The expected checksum, in hex.
@@ -446,10 +443,10 @@ pub enum UploadError {
         /// The actual checksum, in hex.
         actual: String,
     },
-    /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.
+    /// The connection ended or the user canceled during the upload. The file was not installed.
     #[error("{server}: the upload of {path} was interrupted: {detail}. Apply again to repeat the upload")]
     Interrupted {
-        /// `user@host:port`.
+        /// The server's SSH destination, as `user@host:port`.
         server: String,
         path: String,
         detail: String,
@@ -463,7 +460,7 @@ fn format_unusable_lines(lines: &[String]) -> String {
     }
 }
 
-/// A server may offer any number of names of any length.
+/// Describes an algorithm mismatch for an error message. The server's list is truncated, since it can have any length.
 fn describe_algorithm_mismatch(gap: &AlgorithmMismatch) -> String {
     let offered: String = gap.offered.join(", ").chars().take(400).collect();
     let offered = if offered.is_empty() { "nothing" } else { &offered };

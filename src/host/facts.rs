@@ -18,32 +18,36 @@ use crate::ambient::clock;
 /// The facts that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostFacts {
-    /// `ID` of `/etc/os-release`: `debian`, `rhel`, `alpine`, … Empty where there is none.
+    /// `ID` of `/etc/os-release`: `debian`, `rhel`, `alpine`, … Empty if it is missing.
     pub os_id: String,
     /// `VERSION_ID` of `/etc/os-release`. Empty where there is none.
     pub os_version: String,
     /// `PRETTY_NAME` of `/etc/os-release`. Empty where there is none.
     pub os_name: String,
-    /// As etcd's releases call it: `amd64`, `arm64`, `ppc64le`, `s390x`, `riscv64`; else what `uname -m` says.
+    /// The CPU architecture as etcd's releases name it: `amd64`, `arm64`, `ppc64le`, `s390x` or `riscv64`. For others,
+    /// the output of `uname -m`.
     pub arch: String,
-    /// `uname -r`.
+    /// The kernel release, from `uname -r`.
     pub kernel: String,
     pub init_system: InitSystem,
-    /// The settings of the sandbox that the machine can't apply. `None` if it could not be tried.
+    /// The sandbox settings of a service that the server can't apply. `None` if they could not be tested.
     pub unsupported_sandbox_settings: Option<Vec<String>>,
-    /// Whether [`Host::open_tunnel`] works there.
+    /// Whether [`Host::open_bastion_tunnel`] works on this server.
     pub supports_tunnels: bool,
     pub hostname: String,
-    /// A digest of its machine ID, its hardware's UUID, and the times at which its ID and host keys were written. It outlives a reboot. It changes
-    /// with the machine, also if an image brings the ID along and cloud-init gives it the old host key.
+    /// Identifies the machine: a digest of its machine ID, its hardware's UUID, and the times at which its ID and host
+    /// keys were written. It outlives a reboot. It changes with the machine, also if an image brings the ID along and
+    /// cloud-init gives it the old host key.
     pub machine_identity: String,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
-    /// Those of them that come and go: of the loopback interface, of containers and services, and temporary ones.
+    /// The subset of `addresses` that is not stable: those of the loopback interface, of containers and services, and
+    /// temporary ones.
     pub transient_addresses: Vec<IpAddr>,
-    /// The machine's clock minus ours, in milliseconds.
+    /// The server's clock minus the local clock, in milliseconds.
     pub clock_offset_ms: i64,
-    /// `clock_offset_ms` may be wrong by as much: half of what the answer took on its way, and a second where the machine's `date` knows no parts of one.
+    /// The maximum error of `clock_offset_ms`: half of the network round trip, plus one second if the server's `date`
+    /// prints no fractions.
     pub clock_uncertainty_ms: i64,
     /// The state of cloud-init; `None` if the machine has none.
     pub cloud_init: Option<CloudInitStatus>,
@@ -51,16 +55,16 @@ pub struct HostFacts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudInitStatus {
-    /// It still works on this boot: wait.
+    /// cloud-init is still running for this boot, so callers should wait.
     Running,
-    /// It is done, with errors or without.
+    /// cloud-init has finished, with or without errors.
     Done,
-    /// It is installed, and doesn't run on this machine.
+    /// cloud-init is installed, but does not run on this server.
     Disabled,
 }
 
 impl Host {
-    /// Asks the machine about itself: one script.
+    /// Collects the server's facts, such as its OS, init system and addresses, with one script.
     ///
     /// # Errors
     /// [`RunError`].
@@ -74,9 +78,10 @@ impl Host {
         Ok(facts)
     }
 
-    /// [`HostFacts::machine_identity`] alone.
+    /// Queries only [`HostFacts::machine_identity`], without the other facts.
     ///
     /// # Errors
+    ///
     /// [`RunError`].
     pub async fn machine_identity(&self) -> Result<String, RunError> {
         let script = Script::new("asking the machine for its identity").line(IDENTITY_SCRIPT);
@@ -90,8 +95,9 @@ tell installed "$(stat -c %Y /etc/machine-id /etc/ssh/ssh_host_*_key 2>/dev/null
 "#;
 const ADDRESSES_SCRIPT: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
 
-/// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
-/// In a container without namespaces, the trial of the sandbox starts 16 services. On a busy machine that took more than 30 s.
+/// Builds the script that reports a server's facts, using only commands that busybox has. It reads cloud-init's files
+/// directly, since `cloud-init status` starts Python and takes a second. In a container without namespaces, the sandbox
+/// test starts 16 services, which can take more than 30 s on a busy server.
 fn facts_script() -> Script {
     Script::new("asking the machine about itself").line(
         r#"set +e
@@ -122,7 +128,7 @@ exit 0"#,
     )
 }
 
-/// The addresses of a machine's interfaces, from the answers of `interfaces.sh` or `addresses.sh`.
+/// Parses the addresses of a server's interfaces from the output of `interfaces.sh` or `addresses.sh`.
 pub fn interface_addresses(output: &Output) -> Vec<IpAddr> {
     parse_addresses(output, "address")
 }
@@ -132,7 +138,7 @@ fn parse_addresses(output: &Output, key: &str) -> Vec<IpAddr> {
     output.values(key).filter_map(parsed).collect()
 }
 
-/// `received` is when the answer was there, by our clock.
+/// Parses the output of the facts script. `received` is the local time at which the output arrived.
 fn parse(output: &Output, received: SystemTime) -> HostFacts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
     let clock = ClockOffset::from_two_readings(output, received).unwrap_or(ClockOffset {
@@ -168,7 +174,8 @@ fn parse(output: &Output, received: SystemTime) -> HostFacts {
     }
 }
 
-/// machine-id(5) asks to keep the ID itself confidential.
+/// Hashes the reported machine ID, hardware UUID and installation times. It is a digest because machine-id(5) asks to
+/// keep the ID itself confidential.
 fn machine_identity_digest(output: &Output) -> String {
     let parts = ["machine_id", "product_uuid", "installed"].map(|key| output.value(key).unwrap_or_default().trim());
     HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..8])

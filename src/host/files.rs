@@ -1,8 +1,9 @@
-//! Files that a script writes whole. PURE.
+//! Generates the shell text that writes files atomically. PURE.
 //!
-//! Several at a time, with as few processes as can be: on a small server those are what takes the time. Each is first written beside its place,
-//! then all of one mode and of one owner are given that at once, and then one after the other is renamed into its place.
-//! One sync before the renames has the contents on the disk, and one after them the names.
+//! Several files are written together, with as few processes as possible, since starting processes dominates the time
+//! on a small server. Each file is first written next to its destination. Then one command sets each owner and each
+//! mode, and the files are renamed into place in order. One sync before the renames flushes the contents, and one after
+//! them flushes the directories.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,8 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::shell::quote;
 
-/// A file to be written whole by [`Script::write_file`](super::Script::write_file): a temporary file beside it is renamed, so that readers
-/// see the old file or the new one.
+/// A file to be written whole by [`Script::write_file`](super::Script::write_file): a temporary file beside it is
+/// renamed, so that readers see the old file or the new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSpec {
     /// Absolute path. Its directory must exist.
@@ -55,18 +56,20 @@ impl fmt::Debug for FileContents {
 }
 
 impl FileContents {
-    /// Where it is text that ends in a newline: the text without that.
+    /// Returns the contents without their final newline, if they are UTF-8 text without NUL that ends in a newline.
     fn text_without_final_newline(&self) -> Option<&str> {
         let text = std::str::from_utf8(&self.0).ok()?.strip_suffix('\n')?;
         (!text.contains('\0')).then_some(text)
     }
 }
 
-/// The shell functions that write files: `write_text`, and those that [`render_file_writes`] needs. An external `printf` would show the text in its argument list.
-/// `set -C` refuses a temporary file that another user has put there.
+/// The shell functions that write files: `write_text`, and those that [`render_file_writes`] needs. An external
+/// `printf` would show the text in its argument list. `set -C` refuses a temporary file that another user has put
+/// there.
 pub(super) const WRITE_FILE_FUNCTIONS: &str = concat!(include_str!("disk.sh"), include_str!("files.sh"));
 
-/// The text that writes these files, whose paths differ. On a failure none of the temporary files stays, and the script ends.
+/// Returns the shell text that writes `files`, which must have different paths. On a failure it removes all temporary
+/// files and ends the script.
 pub(super) fn render_file_writes(files: &[FileSpec]) -> String {
     let temporary = |file: &FileSpec| format!("{}.$$.new", quote(&file.path));
     let mut steps = Vec::new();
@@ -117,7 +120,8 @@ mod tests {
     use super::*;
     use crate::host::{ANSWERS, test_shells};
 
-    /// Writes two files into an empty folder, with this body in the place of the program `sync`. Returns the output, and how many files are left.
+    /// Writes two files into an empty directory, with the shell text `sync` in place of the program of that name.
+    /// Returns the output and the number of files in the directory.
     fn write_with_fake_sync(shell: &[&str], sync: &str) -> (Output, usize) {
         let folder = tempfile::tempdir().unwrap();
         let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());

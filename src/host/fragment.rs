@@ -2,9 +2,11 @@
 
 use std::fmt;
 
-/// Shell text, and the fragments whose functions it calls. [`super::Script::include`] adds both.
+/// A reusable piece of shell text, and the fragments whose functions it calls. [`super::Script::include`] adds both to
+/// a script.
 ///
-/// `Display` gives its own text alone. That is for scripts that servers store, whose bytes must not depend on what other scripts need.
+/// `Display` gives only the fragment's own text. That is for scripts that servers store, whose bytes must not depend on
+/// what other scripts need.
 #[derive(Clone, Copy)]
 pub struct Fragment {
     pub(super) text: &'static str,
@@ -13,7 +15,7 @@ pub struct Fragment {
 }
 
 impl Fragment {
-    /// Text that only defines functions. A script has it once, however many fragments need it.
+    /// Creates a fragment that only defines shell functions. A script includes it once, however many fragments need it.
     pub const fn functions(text: &'static str, dependencies: &'static [Self]) -> Self {
         Self {
             text,
@@ -22,7 +24,7 @@ impl Fragment {
         }
     }
 
-    /// Text that does something, each time that it is included.
+    /// Creates a fragment of commands, which run each time that it is included.
     pub const fn commands(text: &'static str, dependencies: &'static [Self]) -> Self {
         Self {
             text,

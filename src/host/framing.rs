@@ -1,9 +1,10 @@
-//! The conversation with the shell on a machine. PURE.
+//! The protocol between the provider and the root shell on a server. PURE.
 //!
 //! One shell is started for each connection. It first reads one line, sudo's password (mostly empty), becomes root, and
-//! then reads *frames*: a header line `MAGIC length nonce mode size`, and exactly `length` bytes, which are a script of `size` bytes. So a connection that is
-//! cut never runs half a script, and no script is in an argument list. Long scripts are compressed: TCP sends about 14 kB in the first round trip.
-//! Each script's output is between marks with the frame's nonce, on both streams. The output of a login script comes before them and is dropped.
+//! then reads *frames*: a header line `MAGIC length nonce mode size`, and exactly `length` bytes, which are a script of
+//! `size` bytes. So a connection that is cut never runs half a script, and no script is in an argument list. Long
+//! scripts are compressed: TCP sends about 14 kB in the first round trip. Each script's output is between marks with
+//! the frame's nonce, on both streams. The output of a login script comes before them and is dropped.
 
 use std::io::Write as _;
 
@@ -18,16 +19,18 @@ use super::shell::quote;
 use super::target::Sudo;
 
 const MAGIC: &str = "terraform-provider-etcd-frame";
-/// From this length on scripts are compressed, in bytes.
+/// Scripts of at least this many bytes are compressed.
 const COMPRESSION_THRESHOLD: usize = 10 * 1024;
-/// The shell writes this if it can't unpack a script, because gzip is missing. The script does not run.
+/// The text that the shell prints if it can't decompress a script because gzip is missing. The script does not run
+/// then.
 const GZIP_MISSING_MARKER: &str = "tpe:not-unpacked";
 
-/// Runs frames until its standard input ends. The script runs in a subshell whose output goes through `cat`: when the connection is cut, the
-/// second `cat` swallows the rest, so that the script isn't ended by a broken pipe halfway.
-/// If gzip ends early, `cat` reads the rest of the frame: the shell would take it for the next header.
-/// `dd` with single bytes doesn't read beyond the frame, where the script's own standard input follows (mode `input`). `head` may (busybox does), but
-/// otherwise nothing follows a frame before it was answered.
+/// The root shell's main loop, which reads frames and runs their scripts until its standard input ends. The script runs
+/// in a subshell whose output goes through `cat`: when the connection is cut, the second `cat` swallows the rest, so
+/// that the script isn't ended by a broken pipe halfway. If gzip ends early, `cat` reads the rest of the frame: the
+/// shell would take it for the next header. `dd` with single bytes doesn't read beyond the frame, where the script's
+/// own standard input follows (mode `input`). `head` may (busybox does), but otherwise nothing follows a frame before
+/// its output has arrived.
 const FRAME_LOOP_SCRIPT: &str = concat!(
     "trap : HUP; trap \"\" PIPE; umask 077; LC_ALL=C; PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; export LC_ALL PATH; unset LANGUAGE TMOUT; cd /; ",
     "drained() { cat 2>/dev/null || cat >/dev/null; }; ",
@@ -48,11 +51,11 @@ const FRAME_LOOP_SCRIPT: &str = concat!(
     "done"
 );
 
-/// With sudo's `noexec` the shell starts, and can run no program.
+/// Shell text that detects sudo's `noexec`, with which the shell starts but can't run any program.
 const NOEXEC_CHECK_SCRIPT: &str = "cat </dev/null 2>/dev/null; if [ $? = 126 ]; then echo tpe:no-exec >&2; exit 96; fi";
 
-/// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process list, and the
-/// user's login shell may be any.
+/// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process
+/// list, and the user's login shell may be any.
 pub fn root_shell_command(sudo: &Sudo) -> String {
     let (inner, may_execute) = (
         quote(&format!("{NOEXEC_CHECK_SCRIPT}; {FRAME_LOOP_SCRIPT}")),
@@ -64,13 +67,14 @@ pub fn root_shell_command(sudo: &Sudo) -> String {
     );
     let become_root = match sudo {
         Sudo::Disabled => "echo tpe:not-root >&2; exit 96".to_owned(),
-        // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them needs none.
+        // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them
+        // needs none.
         Sudo::Enabled { password: None } => format!(
             "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
              case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
-        // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once: otherwise sudo would
-        // take what follows for further attempts, and the account may be locked.
+        // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once:
+        // otherwise sudo would take what follows for further attempts, and the account may be locked.
         Sudo::Enabled { password: Some(_) } => format!(
             "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {may_execute} || exit 95; \
              {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {inner}"
@@ -83,7 +87,7 @@ pub fn root_shell_command(sudo: &Sudo) -> String {
     format!("exec sh -c {}", quote(&outer))
 }
 
-/// The line that the shell reads first.
+/// Returns the first line that the root shell reads: the sudo password, or an empty line.
 pub fn password_line(sudo: &Sudo) -> String {
     match sudo {
         Sudo::Enabled {
@@ -97,11 +101,11 @@ pub fn password_line(sudo: &Sudo) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptStdin {
     Empty,
-    /// From what follows the frame, to the end of the channel: the shell's last script.
+    /// The script reads all bytes that follow its frame, until the channel ends. It is the shell's last script.
     RestOfChannel,
 }
 
-/// Command substitution drops newlines at the end, so there must be none.
+/// Ends the script with the no-op `:`. Command substitution drops trailing newlines, so the script must have none.
 fn with_final_noop(script: &str) -> String {
     format!("{}\n:", script.trim_end_matches('\n'))
 }
@@ -112,7 +116,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// `nonce` must not be guessable by what prints the script's output, so that this can't fake its end.
+    /// Creates a frame. `nonce` must be unguessable, so that a script's output can't fake the end mark.
     pub fn new(nonce: u128) -> Self {
         Self {
             nonce: format!("{nonce:032x}"),
@@ -128,7 +132,7 @@ impl Frame {
         self.with_header(script.len(), mode, script.as_bytes())
     }
 
-    /// The same, compressed; `None` if the script is short.
+    /// Encodes a script as a gzip-compressed frame. `None` if the script is too short to be worth compressing.
     pub fn encode_compressed(&self, script: &str) -> Option<Vec<u8>> {
         let script = with_final_noop(script);
         if script.len() < COMPRESSION_THRESHOLD {
@@ -149,18 +153,19 @@ impl Frame {
         output.stderr.trim_end() == GZIP_MISSING_MARKER && output.stdout.is_empty()
     }
 
-    /// One of the two streams that the answer comes on, of `most` bytes.
-    pub fn stream_parser(&self, most: usize) -> MarkedStream {
+    /// Creates a parser for the script's standard output or standard error, which accepts up to `max` bytes.
+    pub fn stream_parser(&self, max: usize) -> MarkedStream {
         let (start, end) = (format!("{}<\n", self.nonce), format!("\n{}>", self.nonce));
-        MarkedStream::new(start.into_bytes(), end.into_bytes(), most)
+        MarkedStream::new(start.into_bytes(), end.into_bytes(), max)
     }
 
-    /// The prefix of the script's answers.
+    /// The prefix of the lines on which the script reports values.
     pub fn report_prefix(&self) -> &str {
         &self.nonce
     }
 
-    /// Both streams, once both are complete. `mark` is that of the frame.
+    /// Returns the script's output once both streams have their end marks, and `None` until then. `mark` is the frame's
+    /// report prefix.
     pub fn complete_output(mark: &str, stdout: &MarkedStream, stderr: &MarkedStream) -> Option<Output> {
         let (out, code) = stdout.text_and_exit_code()?;
         let (err, _) = stderr.text_and_exit_code()?;
@@ -174,7 +179,7 @@ impl Frame {
     }
 }
 
-/// Why the shell ended before it ran anything, from what was on standard error (in the C locale).
+/// Determines from standard error (in the C locale) why the root shell ended before it ran any script.
 pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
     let has = |part: &str| stderr.contains(part);
     let line_with = |parts: &[&str]| {

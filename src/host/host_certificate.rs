@@ -1,4 +1,4 @@
-//! Certificates of hosts, as OpenSSH has them (`ssh-keygen(1)`, "CERTIFICATES"). PURE.
+//! Parses and verifies OpenSSH host certificates (`ssh-keygen(1)`, "CERTIFICATES"). PURE.
 
 use aws_lc_rs::signature::{self as checks, RsaPublicKeyComponents, UnparsedPublicKey};
 use ssh_key::public::KeyData;
@@ -8,16 +8,16 @@ use super::identity::read_ssh_string;
 use super::known_hosts::HostKey;
 use super::remote_text::to_single_line;
 
-/// The certificate that a machine showed in the handshake.
+/// The host certificate that a server presented in the handshake.
 pub(super) struct HostCertificate {
-    /// The machine has proven that it has this key.
+    /// The certified host key. The server has proven that it has the private part.
     pub(super) key: HostKey,
     pub(super) ca_key: HostKey,
     certificate: Certificate,
     signed_bytes: Vec<u8>,
 }
 
-/// Why a certificate does not vouch for a machine.
+/// Why a host certificate is not valid for a server.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HostCertificateError {
     #[error("has a signature that is wrong, or uses SHA-1 or a security key")]
@@ -31,7 +31,7 @@ pub(super) enum HostCertificateError {
 }
 
 impl HostCertificate {
-    /// `None` if this is a plain key, or can't be read.
+    /// Parses a host certificate from SSH's wire format. `None` if `blob` is a plain key or is malformed.
     pub(super) fn parse(blob: &[u8]) -> Option<Self> {
         let certificate = Certificate::from_bytes(blob).ok()?;
         let plain = |key: &KeyData| HostKey::from_blob(&PublicKey::from(key.clone()).to_bytes().ok()?);
@@ -46,7 +46,8 @@ impl HostCertificate {
         })
     }
 
-    /// Whether its authority vouches for `host`. `now` is in seconds since 1970.
+    /// Checks the certificate's signature, type and validity period, and that it names `host`. `now` is a Unix time in
+    /// seconds.
     pub(super) fn check(&self, host: &str, now: u64) -> Result<(), HostCertificateError> {
         let certificate = &self.certificate;
         self.verify_signature().ok_or(HostCertificateError::InvalidSignature)?;
@@ -104,7 +105,7 @@ impl HostCertificate {
     }
 }
 
-/// SSH puts a zero before a number whose first bit is set (RFC 4251, 5).
+/// Removes the zero byte that SSH puts before an integer whose first bit is set (RFC 4251, 5).
 fn strip_leading_zero(number: &[u8]) -> &[u8] {
     number.strip_prefix(&[0]).unwrap_or(number)
 }

@@ -1,4 +1,4 @@
-//! The pool of connections, and what a caller does with a host.
+//! The pool of SSH connections, and the operations on a connected host.
 
 mod bastion;
 mod running;
@@ -24,21 +24,21 @@ use super::shell_tunnel;
 use super::target::{Sudo, Target};
 use crate::host::ssh::{ChannelStream, ConnectionStatus, SessionSocket, Ssh};
 
-/// A TCP connection that starts on the machine. It outlives the [`Host`] that opened it.
+/// A TCP connection that the server opens on the provider's behalf. It outlives the [`Host`] that opened it.
 pub type Tunnel = ChannelStream;
 
-/// How patient to be with a machine.
+/// The timeout and the retry policy for connecting to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectOptions {
-    /// All of it, bastions included, must be done within this time.
+    /// The time limit for the whole connection, including bastions and retries.
     pub timeout: Duration,
-    /// Whether to keep trying until then, as with a machine that is only being created: nothing listens yet, no key is written yet. A wrong host key
-    /// is never retried.
+    /// Whether to retry until the timeout, for a new server whose sshd or authorized key may not be ready yet. A wrong
+    /// host key is never retried.
     pub retry: bool,
 }
 
 impl Default for ConnectOptions {
-    /// One attempt, 30 s.
+    /// Makes one attempt, with a timeout of 30 s.
     fn default() -> Self {
         Self {
             timeout: Duration::from_secs(30),
@@ -47,18 +47,19 @@ impl Default for ConnectOptions {
     }
 }
 
-/// All machines of one process: one connection for each target, whichever keys are pinned, made when it is first asked for, shared and
-/// kept. Cheap to clone.
+/// The SSH connection pool of a process. It opens one connection for each target on first use, whichever keys are
+/// pinned, and shares it. Cheap to clone.
 ///
-/// With the cancellation token, waiting ends at once: connecting, tunnels and uploads break off, and scripts that were not sent yet are
-/// not sent. A script that was sent is seen through, so that its caller knows what it did.
+/// The cancellation token ends all waiting at once: connecting, tunnels and uploads are aborted, and queued scripts are
+/// not sent. A script that was sent runs to completion, so that its caller knows what it did.
 #[derive(Clone)]
 pub struct Hosts {
     entries: Arc<Mutex<HashMap<Target, Arc<PoolEntry>>>>,
     cancelled: CancellationToken,
 }
 
-/// One machine of [`Hosts`]. Cheap to clone. A connection that ended is made again at the next call (one attempt, 30 s).
+/// A handle to one connected server of [`Hosts`]. Cheap to clone. If the connection has ended, the next call reconnects
+/// (one attempt, 30 s).
 #[derive(Clone)]
 pub struct Host {
     target: Arc<Target>,
@@ -66,7 +67,7 @@ pub struct Host {
     pool: Hosts,
     presented_key: PresentedHostKey,
     bastion_presented_key: Option<PresentedHostKey>,
-    /// When the time of its caller ends.
+    /// The deadline of the caller's operation, if it has one.
     deadline: Option<Instant>,
 }
 
@@ -74,13 +75,14 @@ pub struct Host {
 struct PoolEntry {
     connection: tokio::sync::Mutex<Option<Connection>>,
     backoff: Mutex<Backoff>,
-    /// The first host key that the machine showed. It must not change within one run.
+    /// The first host key that the server presented. It must not change within one run.
     first_host_key: OnceLock<PresentedHostKey>,
-    /// The first script reads it, so that it costs no round trip.
+    /// The server's clock offset. The first script measures it, so that it costs no extra round trip.
     clock_offset: Mutex<Option<ClockOffset>>,
     /// Held while this bastion opens a tunnel over `connection`.
     tunnel_open_lock: tokio::sync::Mutex<()>,
-    /// The connection to its bastion that this machine has blocked. Further attempts use it, and so cost no login there.
+    /// The bastion connection that an unresponsive dial to this server has blocked. Retries reuse it, and so need no
+    /// new login to the bastion.
     stalled_bastion_connection: tokio::sync::Mutex<Option<Connection>>,
 }
 
@@ -92,7 +94,7 @@ struct Connection {
 }
 
 impl Hosts {
-    /// An empty pool. `cancelled` ends all waiting.
+    /// Creates an empty pool. Canceling `cancelled` aborts all waiting.
     pub fn new(cancelled: CancellationToken) -> Self {
         Self {
             entries: Arc::default(),
@@ -100,7 +102,7 @@ impl Hosts {
         }
     }
 
-    /// The machine, connected and authenticated. Becoming root is only tried with the first script.
+    /// Connects and authenticates to a server, or reuses its connection. Only the first script tries to become root.
     ///
     /// # Errors
     /// [`ConnectError`]; with `retry` mostly [`ConnectError::GaveUp`] with the reason.
@@ -155,13 +157,14 @@ impl Hosts {
         })
     }
 
-    /// One slot for each machine, whichever keys are pinned: within one run a machine has one key.
+    /// Returns the pool's entry for a target, and creates it if needed. Pinned keys are ignored, since a server has one
+    /// host key within a run.
     fn entry_for(&self, target: &Target) -> Arc<PoolEntry> {
         let mut slots = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(slots.entry(target.clone().without_pins()).or_default())
     }
 
-    /// Whether a machine that was entered before, and its bastion, showed the keys that are pinned now.
+    /// Checks that the host keys that a server and its bastions presented earlier match the keys that `target` pins.
     fn check_pinned_keys(&self, target: &Target) -> Result<(), ConnectError> {
         if let Some(shown) = self.entry_for(target).first_host_key.get() {
             check_pinned_key(target, &shown.key)?;
@@ -175,7 +178,7 @@ impl Hosts {
         })
     }
 
-    /// The slot's connection if it lives, else a new one.
+    /// Returns the entry's connection if it is alive. Otherwise makes one attempt to open a new one.
     async fn reuse_or_connect(
         &self,
         target: &Target,
@@ -199,20 +202,20 @@ impl Hosts {
             return Ok(connection.clone());
         }
         *cached = None;
-        let fate = Arc::new(ConnectionStatus::default());
+        let status = Arc::new(ConnectionStatus::default());
         let backoff = || slot.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         backoff().check_may_dial(Instant::now())?;
-        let wire = self.open_session_socket(target, &fate, until).await;
-        backoff().record_dial(Instant::now(), wire.as_ref().err());
-        let wire = wire?;
+        let session_socket = self.open_session_socket(target, &status, until).await;
+        backoff().record_dial(Instant::now(), session_socket.as_ref().err());
+        let session_socket = session_socket?;
         // A bastion's first channel is a tunnel: one to run commands would only delay it.
         let spare_channel = role == ConnectionRole::Destination;
-        let seen_before = slot.first_host_key.get().map(|shown| shown.key.clone());
-        let (ssh, shown) = match log_in(target, wire, fate, until, seen_before, spare_channel).await {
+        let earlier_key = slot.first_host_key.get().map(|shown| shown.key.clone());
+        let (ssh, shown) = match log_in(target, session_socket, status, until, earlier_key, spare_channel).await {
             Ok(entered) => entered,
             Err(refusal) if refusal.may_lack_common_algorithm => {
-                let wire = self.open_session_socket(target, &Arc::default(), until).await?;
-                return Err(diagnose_algorithm_mismatch(target, wire, until)
+                let session_socket = self.open_session_socket(target, &Arc::default(), until).await?;
+                return Err(diagnose_algorithm_mismatch(target, session_socket, until)
                     .await
                     .unwrap_or(refusal.error));
             }
@@ -231,11 +234,11 @@ impl Hosts {
         Ok(connection)
     }
 
-    /// A wire to `target`, from here or from its bastion.
+    /// Opens the socket for an SSH session with `target`: directly, through its `ProxyCommand`, or through its bastion.
     async fn open_session_socket(
         &self,
         target: &Target,
-        fate: &Arc<ConnectionStatus>,
+        status: &Arc<ConnectionStatus>,
         until: Instant,
     ) -> Result<SessionSocket, ConnectError> {
         match (&target.proxy_command, &target.bastion) {
@@ -245,21 +248,21 @@ impl Hosts {
                     detail: format!("its ProxyCommand can't be started: {error}"),
                 };
                 SessionSocket::connected_to(
-                    ProxyProcess::start(line, Arc::clone(fate)).map_err(unusable)?,
-                    Arc::clone(fate),
+                    ProxyProcess::start(line, Arc::clone(status)).map_err(unusable)?,
+                    Arc::clone(status),
                 )
                 .map_err(unusable)
             }
-            (None, None) => dial(target, Arc::clone(fate), until).await,
+            (None, None) => dial(target, Arc::clone(status), until).await,
             (None, Some(bastion)) => {
-                self.dial_through_bastion(bastion, target, until, Arc::clone(fate))
+                self.dial_through_bastion(bastion, target, until, Arc::clone(status))
                     .await
             }
         }
     }
 }
 
-/// The first use of a connection.
+/// Whether a connection is opened to run commands on a server, or to use it as a bastion.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConnectionRole {
     Destination,
@@ -275,13 +278,13 @@ impl Host {
         &self.presented_key.key
     }
 
-    /// The key that its bastion showed, if it has one.
+    /// The host key that the server's bastion presented. `None` without a bastion.
     pub fn bastion_key(&self) -> Option<&HostKey> {
         self.bastion_presented_key.as_ref().map(|shown| &shown.key)
     }
 
-    /// The lines of known_hosts files about this machine and its bastion that can't be used, each with the reason. A machine whose key is
-    /// known has none.
+    /// The known_hosts lines about this server and its bastion that can't be used, each with the reason. A server whose
+    /// key is known has none.
     pub fn unusable_known_hosts_lines(&self) -> impl Iterator<Item = &str> {
         let shown = std::iter::once(&self.presented_key).chain(&self.bastion_presented_key);
         shown.flat_map(|shown| shown.unusable_known_hosts_lines.iter().map(String::as_str))
@@ -290,7 +293,8 @@ impl Host {
     /// Opens a TCP connection from the machine to `address` (a name or an IP address there, `127.0.0.1` for itself).
     ///
     /// # Errors
-    /// [`TunnelError::Refused`] if no process listens there. Also if the SSH server forwards no connections and the machine has no bash.
+    /// [`TunnelError::Refused`] if no process listens there. Also if the SSH server forwards no connections and the
+    /// machine has no bash.
     pub async fn open_tunnel(&self, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
         self.open_tunnel_over(self.connection().await?, address, port).await
     }
@@ -343,24 +347,28 @@ impl Host {
             Ok(()) => Ok(tunnel),
             Err(refusal) if shell_tunnel::is_forwarding_prohibited(&refusal) => {
                 tracing::debug!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
-                // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell works.
+                // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell
+                // works.
                 carried().await.inspect(|_| connection.ssh.mark_forwarding_prohibited())
             }
             Err(refusal) => Err(refused(refusal)),
         }
     }
 
-    /// A connection of its own to the same machine, for a server that allows one session for each (`MaxSessions 1`).
+    /// Opens an additional, unshared SSH connection to this server, for a server that limits the sessions of each
+    /// connection (`MaxSessions 1`).
     pub(super) async fn open_extra_connection(&self) -> Result<Arc<Ssh>, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
-        let fate = Arc::default();
-        let wire = self
+        let status = Arc::default();
+        let session_socket = self
             .pool
-            .open_session_socket(&self.target, &fate, until)
+            .open_session_socket(&self.target, &status, until)
             .boxed()
             .await?;
         let key = Some(self.presented_key.key.clone());
-        let entered = log_in(&self.target, wire, fate, until, key, true).boxed().await;
+        let entered = log_in(&self.target, session_socket, status, until, key, true)
+            .boxed()
+            .await;
         entered.map(|(ssh, _)| Arc::new(ssh)).map_err(|refusal| refusal.error)
     }
 
@@ -380,7 +388,7 @@ impl Host {
         }
     }
 
-    /// Puts names to a shell's error.
+    /// Converts a shell error into a [`RunError`] that names the server and the script.
     pub(super) fn to_run_error(&self, title: &str, error: ShellError) -> RunError {
         let server = self.target.to_string();
         let title = title.to_owned();

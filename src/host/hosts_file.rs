@@ -1,4 +1,5 @@
-//! A server's hosts file, and the cluster's block in it. No other module reads or writes that file (`tests/scripts.rs`). PURE.
+//! A server's hosts file, and the cluster's block in it. No other module reads or writes that file
+//! (`tests/scripts.rs`). PURE.
 //!
 //! Everything outside of the block stays as it was, byte by byte, whatever it is. The file is edited in place: a hosts
 //! file that is bind-mounted into a container never sees a file that replaces it.
@@ -15,17 +16,17 @@ use super::script::Script;
 use crate::core::topology::{ClusterName, PeerAddressView, Topology};
 use crate::host::Fragment;
 
-/// The place of the file on every server.
+/// The path of the hosts file on every server.
 pub const PATH: &str = "/etc/hosts";
-/// A service that runs as root needs these to write `/etc/hosts`: any user may own that file.
+/// The Linux capabilities that a root service needs to write `/etc/hosts`, since any user may own that file.
 const WRITE_CAPABILITIES: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
 /// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
 /// (`net/hosts.go`, `cacheMaxAge`).
 pub const RESOLVER_CACHE_DELAY: Duration = Duration::from_secs(6);
-/// Says how old a server's hosts file is.
+/// The script line that reports the seconds since the server's hosts file was modified.
 pub const REPORT_AGE_SCRIPT: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
 
-/// How old the hosts file is, as the server says.
+/// Parses the age of the hosts file from the output of [`REPORT_AGE_SCRIPT`]. Zero if it is missing.
 pub fn parse_age(said: &Output) -> Duration {
     let seconds = said.value("age").and_then(|age| age.parse().ok());
     Duration::from_secs(seconds.unwrap_or(0))
@@ -44,7 +45,7 @@ fn end_mark(cluster: &ClusterName) -> String {
     format!("# END etcd cluster {cluster} (managed by Terraform)")
 }
 
-/// The cluster's block with these lines between its marks; every line ends with a newline.
+/// Renders the cluster's block of the hosts file: `lines` between the begin and end marks, each ending with a newline.
 #[must_use]
 pub fn render_block(cluster: &ClusterName, lines: &[String]) -> String {
     let mut block = begin_mark(cluster);
@@ -64,16 +65,18 @@ pub fn render_block(cluster: &ClusterName, lines: &[String]) -> String {
 /// edit_hosts FILE BEGIN_MARK END_MARK BLOCK
 /// ```
 ///
-/// `BLOCK` is what [`render_block`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns 0;
-/// if the marks are not what it wrote, it returns 65 and says why on standard error, and 74 if the file can't be read
-/// or written. The file is written in place, never replaced, and only when its content changes; a lock (where the
-/// host has `flock`) keeps two clusters' edits apart. Needs [`DISK_SYNC_FUNCTIONS`](super::DISK_SYNC_FUNCTIONS), and only awk, head, tail, tr, wc, mktemp and cat.
+/// `BLOCK` is what [`render_block`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns
+/// 0; if the marks are not what it wrote, it returns 65 and says why on standard error, and 74 if the file can't be
+/// read or written. The file is written in place, never replaced, and only when its content changes; a lock (where the
+/// host has `flock`) keeps two clusters' edits apart. Needs [`DISK_SYNC_FUNCTIONS`](super::DISK_SYNC_FUNCTIONS), and
+/// only awk, head, tail, tr, wc, mktemp and cat.
 pub const EDIT_HOSTS_FUNCTION: &str = include_str!("hosts_file/edit.sh");
 
-/// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a template.
+/// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a
+/// template.
 const EDIT_TEMPLATES_FUNCTION: &str = include_str!("hosts_file/template.sh");
 
-/// A POSIX shell function that checks the outcome for other users than root:
+/// A POSIX shell function that checks that the block's names resolve correctly for users other than root:
 ///
 /// ```text
 /// names_hold FILE BLOCK
@@ -90,7 +93,7 @@ const CHECK_NAMES_FUNCTION: &str = include_str!("hosts_file/names.sh");
 pub const DNS_LOOKUP_FUNCTIONS: Fragment =
     Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// Tells the lines of the cluster's block. Needs [`with_block_marks`].
+/// The script that reports the lines of the cluster's block in the hosts file. It needs [`with_block_marks`].
 pub const REPORT_BLOCK_SCRIPT: &str = include_str!("hosts_file/tell.sh");
 /// The shell function `remove_block CLUSTER`. Needs [`with_edit_functions`] and [`with_block_marks`].
 pub const REMOVE_BLOCK_FUNCTION: &str = concat!(
@@ -98,7 +101,7 @@ pub const REMOVE_BLOCK_FUNCTION: &str = concat!(
     include_str!("hosts_file/remove.sh")
 );
 
-/// Gives a script the functions that edit the file and its templates.
+/// Adds the shell functions that edit the hosts file and its templates to a script.
 pub fn with_edit_functions(script: Script) -> Script {
     script
         .include(PRIVILEGE_FUNCTIONS)
@@ -106,7 +109,7 @@ pub fn with_edit_functions(script: Script) -> Script {
         .line(EDIT_TEMPLATES_FUNCTION)
 }
 
-/// Gives a script the first and the last line of the cluster's block.
+/// Sets the script's variables `begin_mark` and `end_mark` to the first and the last line of the cluster's block.
 pub fn with_block_marks(script: Script, cluster: &ClusterName) -> Script {
     script
         .set("begin_mark", begin_mark(cluster))
@@ -122,27 +125,29 @@ fn render_server_block(topology: &Topology, server: &str, kept: &[String]) -> St
     render_block(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
 }
 
-/// The copy of the cluster's block, for the [`watcher`].
+/// The path of the file with a copy of the cluster's block, from which the [`watcher`] restores it.
 fn block_copy_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/hosts")
 }
 
-/// Another cluster's run may be writing the file, which is empty for a moment then.
+/// The script line that checks the block's names while it holds the lock on the hosts file. Another cluster's run may
+/// be writing the file, which is empty for a moment then.
 const LOCKED_NAME_CHECK_SCRIPT: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
 
-/// Writes a server's view, and checks that the names resolve. `make_folder` creates the cluster's folder, which gets the copy.
-/// `kept` are further lines of the block.
+/// Adds the steps that write the server's peer addresses to its hosts file, and check that the names resolve.
+/// `make_dir` adds the steps that create the cluster's directory, which gets a copy of the block. `kept` are additional
+/// lines of the block.
 pub fn add_write_steps(
     script: Script,
     topology: &Topology,
     server: &str,
     kept: &[String],
-    make_folder: impl FnOnce(Script) -> Script,
+    make_dir: impl FnOnce(Script) -> Script,
 ) -> Script {
     let (cluster, block) = (topology.cluster_name(), render_server_block(topology, server, kept));
     let looks_up = look_up::is_needed_on(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
-    let script = make_folder(with_block_marks(with_edit_functions(script), cluster).set("block", &block));
+    let script = make_dir(with_block_marks(with_edit_functions(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.
     let script = match looks_up {
         true => look_up::add_resolve_steps(script, topology)
@@ -171,18 +176,18 @@ pub fn manual_removal_command(cluster: &ClusterName) -> String {
     )
 }
 
-/// A line of a block on a server.
+/// One line of the cluster's block in a server's hosts file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockEntry<'a> {
-    /// The address that the member's name has there.
+    /// The address to which this line maps the member's host name.
     pub address: &'a str,
     pub member_host_name: &'a str,
-    /// The name of the server whose address that is now.
+    /// The DNS name from which `address` was resolved, if the server is configured by name.
     pub dns_name: Option<&'a str>,
 }
 
 impl<'a> BlockEntry<'a> {
-    /// Reads the answers to [`REPORT_BLOCK_SCRIPT`].
+    /// Parses the entries from the output of [`REPORT_BLOCK_SCRIPT`].
     pub fn parse_all(output: &'a Output) -> impl Iterator<Item = Self> {
         output.values("hosts").filter_map(Self::parse)
     }
@@ -201,7 +206,7 @@ impl<'a> BlockEntry<'a> {
         })
     }
 
-    /// The text in the configuration: the name, or else the address.
+    /// The address as the configuration has it: the DNS name if there is one, otherwise the IP address.
     #[must_use]
     pub fn configured_address(&self) -> &'a str {
         self.dns_name.unwrap_or(self.address)

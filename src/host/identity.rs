@@ -1,4 +1,5 @@
-//! Which key of an agent is meant: the public part of a key, from a public key or an OpenSSH private key. PURE.
+//! Identifies an SSH login key by its public part, to select keys of an agent. Reads it from a public key or an OpenSSH
+//! private key. PURE.
 
 use std::fmt;
 
@@ -7,17 +8,18 @@ use super::known_hosts::HostKey;
 /// The first bytes of a decoded OpenSSH private key.
 const OPENSSH_KEY_MAGIC: &[u8] = b"openssh-key-v1\0";
 
-/// A key to log in with, by its public part.
+/// An SSH login key, identified by its public part.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Identity(HostKey);
 
 impl Identity {
-    /// From a public key's line, `ssh-ed25519 AAAA… [comment]`. `None` if it isn't one.
+    /// Parses a public key line, `ssh-ed25519 AAAA… [comment]`. `None` if the text is not such a line.
     pub fn from_public_key(text: &str) -> Option<Self> {
         HostKey::from_line(text.trim()).map(Self)
     }
 
-    /// From a private key in OpenSSH's form, which has its public part unencrypted. `None` for any other form.
+    /// Extracts the public part from a private key in OpenSSH format, which stores it unencrypted. `None` for any other
+    /// format.
     pub fn from_private_key(text: &str) -> Option<Self> {
         let block = pem::parse(text).ok()?;
         if block.tag() != "OPENSSH PRIVATE KEY" {
@@ -42,12 +44,12 @@ impl Identity {
             .unwrap_or_else(|| text.contains("ENCRYPTED"))
     }
 
-    /// Whether it is a certificate, and no plain key.
+    /// Whether this identity is an SSH certificate and not a plain key.
     pub(super) fn is_certificate(&self) -> bool {
         self.0.algorithm().ends_with("-cert-v01@openssh.com")
     }
 
-    /// Whether this wire form is the key, or a certificate for it.
+    /// Whether `blob`, in SSH's wire format, is this key or a certificate for it.
     pub(super) fn matches_key_or_certificate(&self, blob: &[u8]) -> bool {
         self.matches_blob(blob)
             || HostKey::from_blob(blob).is_some_and(|other| self.is_certified_by(&other.to_openssh_line()))
@@ -58,13 +60,13 @@ impl Identity {
         self.0.is_security_key()
     }
 
-    /// Whether it is the key with this wire form.
+    /// Whether `blob` is exactly this key in SSH's wire format.
     pub fn matches_blob(&self, blob: &[u8]) -> bool {
         self.0.blob() == blob
     }
 
-    /// Whether a certificate, as in a file that ends in `-cert.pub`, is for this key. Both have the key's own parts: those of a key follow its
-    /// algorithm, those of a certificate its algorithm and a nonce.
+    /// Whether a certificate, as in a file that ends in `-cert.pub`, is for this key. Both have the key's own parts:
+    /// those of a key follow its algorithm, those of a certificate its algorithm and a nonce.
     pub fn is_certified_by(&self, certificate: &str) -> bool {
         let own = |blob: &[u8], skipped: usize| {
             let mut rest = blob;
@@ -87,7 +89,7 @@ impl Identity {
             .is_some_and(|parts| parts.starts_with(&key))
     }
 
-    /// `SHA256:…`, as OpenSSH prints it.
+    /// The key's fingerprint, `SHA256:…`, as OpenSSH prints it.
     pub fn fingerprint(&self) -> String {
         self.0.fingerprint()
     }
@@ -99,7 +101,8 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The next string of SSH's wire form (RFC 4251, 5).
+/// Reads one length-prefixed string of SSH's wire format (RFC 4251, 5), and advances `rest` past it. `None` if it is
+/// truncated.
 pub(super) fn read_ssh_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, after) = rest.split_first_chunk::<4>()?;
     let (taken, next) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;

@@ -1,7 +1,8 @@
 //! The init system of a server: systemd or OpenRC. PURE.
 //!
-//! A unit file of systemd describes each service, on both. Under OpenRC a supervisor reads that file (`init/openrc/supervisor.sh`). Every script has
-//! these shell functions, and uses no program and no path of an init system by itself (`tests/scripts.rs`).
+//! A unit file of systemd describes each service, on both. Under OpenRC a supervisor reads that file
+//! (`init/openrc/supervisor.sh`). Every script has these shell functions, and uses no program and no path of an init
+//! system by itself (`tests/scripts.rs`).
 //!
 //! | Function | Purpose |
 //! |---|---|
@@ -17,14 +18,14 @@
 //! | `reboot_soon` | reboots the machine after the script has ended |
 //! | `service_log UNIT LINES`, `service_output UNIT LINES` | its log, with and without the lines of the init system |
 //! | `service_log_of_start UNIT LINES`, `service_log_since UNIT SECONDS` | parts of its log |
-//! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |
+//! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | accepts connections for 45 s, without root |
 //! | `service_renew UNIT` | begins those 45 s again |
 //! | `unit_user UNIT`, `unit_command UNIT`, `unit_program UNIT` | from its file: the user, the main command, and the last argument of that |
 //! | `unit_schedule TIMER`, `unit_precedes UNIT` | from its file: the calendar expression; the unit that it starts before |
 //! | `has_unit UNIT`, `has_unit_or_mask UNIT` | whether it has a file. The second one also counts a link that masks it |
 //! | `unit_is_managed UNIT`, `services_mention TEXT` | whether the provider wrote its file; whether a service of the provider has this text |
 //! | `unit_path UNIT`, `units_named PATTERN…` | prints the path of its file; the names of the files that match |
-//! | `tell_unit KEY UNIT`, `unit_remove UNIT…` | answers with its file; deletes its file |
+//! | `tell_unit KEY UNIT`, `unit_remove UNIT…` | reports its file; deletes its file |
 //! | `mount_units` | prints the mount points of the mount units that an administrator has made |
 //! | `timer_forget TIMER` | forgets when it ran last |
 //! | `runs_systemd` | for k3s, which the provider runs only with systemd |
@@ -46,10 +47,10 @@ use super::privilege::PRIVILEGE_FUNCTIONS;
 use super::remote_text;
 use super::shell::{quote, without_comments};
 
-/// A script for systemd writes this on a server with OpenRC, and does nothing else.
+/// The text that a script rendered for systemd prints on a server with OpenRC, instead of running.
 const OPENRC_DETECTED_MARKER: &str = "tpe:openrc";
 
-/// The shell function `has_package_of_etcd`.
+/// Defines the shell function `has_package_of_etcd`, which checks whether a distribution's etcd package is installed.
 pub const ETCD_PACKAGE_CHECK_FUNCTION: Fragment = Fragment::functions(include_str!("init/packaged.sh"), &[]);
 
 /// The shell function `service_state UNIT`, for scripts that a server runs by itself.
@@ -59,10 +60,11 @@ pub const SERVICE_STATE_FUNCTION: &str = "service_state() { if [ -d /run/etcd-se
 /// The shell function `try_as_service UNIT SETTINGS FOLDER`.
 pub const TRY_AS_SERVICE_FUNCTION: super::Fragment = super::Fragment::functions(include_str!("init/trial.sh"), &[]);
 
-/// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
+/// The oldest supported systemd version. The units filter system calls by the group `@system-service`, which came with
+/// this version (systemd's NEWS).
 const MIN_SYSTEMD_VERSION: u32 = 239;
 
-/// Answers for [`InitSystem::from_output`].
+/// The script that reports the server's init system, for [`InitSystem::from_output`].
 pub(super) const DETECT_INIT_SYSTEM_SCRIPT: &str = r#"read -r init </proc/1/comm && tell init "$init"
 if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
 elif [ -f /run/openrc/softlevel ]; then
@@ -73,7 +75,7 @@ elif [ -f /run/openrc/softlevel ]; then
 fi
 "#;
 
-/// Answers `sandbox_omits`, if that can be tried.
+/// The script that reports the server's unsupported sandbox settings as `sandbox_omits`, if they can be tested.
 pub(super) const PROBE_SANDBOX_SCRIPT: &str = r#"if sandbox_omits; then
   for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
     if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
@@ -92,7 +94,7 @@ pub enum InitSystem {
         /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
         missing_packages: Vec<String>,
     },
-    /// Anything else: the name of process 1.
+    /// An unsupported init system, with the name of process 1.
     Other(String),
 }
 
@@ -109,7 +111,7 @@ impl InitSystem {
         }
     }
 
-    /// Its name in Terraform's state.
+    /// The init system's name in Terraform's state.
     pub fn name(&self) -> &str {
         match self {
             Self::Systemd { .. } => "systemd",
@@ -148,7 +150,7 @@ impl InitSystem {
         }
     }
 
-    /// Tells a user why services run without these settings of the sandbox.
+    /// Returns a message that explains why services run without the sandbox settings `omits`.
     pub fn explain_missing_sandbox(&self, omits: &[String]) -> String {
         match self {
             Self::Systemd { .. } => format!(

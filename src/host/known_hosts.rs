@@ -1,4 +1,4 @@
-//! Host keys, and the files that say which are right. PURE but for [`read`].
+//! SSH host keys, and the known_hosts files that list the trusted ones. PURE except for [`read`].
 
 use std::fmt;
 use std::io;
@@ -18,8 +18,7 @@ pub struct HostKey {
 }
 
 impl HostKey {
-    /// From the key's wire form (RFC 4253, 6.6), which starts with the name of its algorithm.
-    /// `None` when it doesn't.
+    /// Parses a key in SSH's wire format (RFC 4253, 6.6). `None` if it does not start with the name of an algorithm.
     pub fn from_blob(blob: &[u8]) -> Option<Self> {
         let length = u32::from_be_bytes(blob.get(..4)?.try_into().ok()?) as usize;
         let algorithm = std::str::from_utf8(blob.get(4..4usize.checked_add(length)?)?).ok()?;
@@ -30,7 +29,8 @@ impl HostKey {
         })
     }
 
-    /// From an OpenSSH line `ssh-ed25519 AAAA… [comment]`. `None` when it isn't one, or the two parts disagree.
+    /// Parses an OpenSSH line, `ssh-ed25519 AAAA… [comment]`. `None` if the line is malformed, or names a different
+    /// algorithm than its key has.
     pub fn from_line(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let algorithm = words.next()?;
@@ -38,7 +38,7 @@ impl HostKey {
         (key.algorithm == algorithm).then_some(key)
     }
 
-    /// `ssh-ed25519`, `ecdsa-sha2-nistp256`, `ssh-rsa`, …
+    /// The key's algorithm, such as `ssh-ed25519`, `ecdsa-sha2-nistp256` or `ssh-rsa`.
     pub fn algorithm(&self) -> &str {
         &self.algorithm
     }
@@ -48,7 +48,7 @@ impl HostKey {
         self.algorithm.starts_with("sk-")
     }
 
-    /// The key's wire form.
+    /// The key in SSH's wire format.
     pub fn blob(&self) -> &[u8] {
         &self.blob
     }
@@ -58,7 +58,7 @@ impl HostKey {
         format!("{} {}", self.algorithm, STANDARD.encode(&self.blob))
     }
 
-    /// `SHA256:…`, as OpenSSH prints it.
+    /// The key's fingerprint, `SHA256:…`, as OpenSSH prints it.
     pub fn fingerprint(&self) -> String {
         format!("SHA256:{}", STANDARD_NO_PAD.encode(Sha256::digest(&self.blob)))
     }
@@ -73,7 +73,7 @@ impl fmt::Debug for HostKey {
 /// One line of a known_hosts file (`sshd(8)`, "SSH_KNOWN_HOSTS FILE FORMAT").
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// File and line, for messages.
+    /// The file and line number of the entry, for messages.
     origin: String,
     hosts: EntryHosts,
     kind: EntryKind,
@@ -86,7 +86,7 @@ enum EntryHosts {
         salt: Vec<u8>,
         hash: Vec<u8>,
     },
-    /// They may be those of any machine.
+    /// The host names can't be parsed, so the entry may apply to any server.
     Unreadable,
 }
 
@@ -95,9 +95,9 @@ enum EntryKind {
     TrustedKey(HostKey),
     CaKey(HostKey),
     RevokedKey(HostKey),
-    /// It can't be used, and what it says could at most have made a key right.
+    /// A malformed line that could at most have trusted a key, so it is safe to skip. The text is the reason.
     Unusable(&'static str),
-    /// It may revoke a key, and which one can't be read.
+    /// A malformed line that may revoke a key, so it is not safe to skip. The text is the reason.
     UnreadableRevocation(&'static str),
 }
 
@@ -131,7 +131,7 @@ impl Entry {
         Some(Self { origin, hosts, kind })
     }
 
-    /// Whether this line is about `name`, as made by [`lookup_name`].
+    /// Whether this entry applies to the host `name`, which has the form that [`lookup_name`] returns.
     pub fn applies_to_host(&self, name: &str) -> bool {
         match &self.hosts {
             EntryHosts::Unreadable => true,
@@ -175,7 +175,7 @@ pub fn lookup_name(host: &str, port: u16) -> String {
     if port == 22 { host } else { format!("[{host}]:{port}") }
 }
 
-/// `*` and `?` as in OpenSSH's patterns.
+/// Whether `name` matches `pattern`, with `*` and `?` as in OpenSSH.
 fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
     let (mut at_pattern, mut at_name) = (0, 0);
@@ -220,21 +220,21 @@ pub enum HostKeyCheckResult {
     Trusted,
     /// No key of this machine is known.
     Unknown {
-        /// The lines about this machine that can't be used, each with the reason.
+        /// The known_hosts lines about this server that can't be used, each with the reason.
         unusable_lines: Vec<String>,
     },
-    /// Other keys of this machine are known.
+    /// The presented key differs from all keys that are known for this server.
     Changed {
         expected_fingerprints: Vec<String>,
         expected_key_origin: String,
     },
-    /// It is marked `@revoked`.
+    /// A known_hosts file marks the presented key as `@revoked`.
     Revoked {
         revoking_line: String,
     },
 }
 
-/// A line that may revoke a key, and can't be read. Passing over it could accept the key.
+/// A known_hosts line that may revoke a key, but can't be parsed. Skipping it could accept a revoked key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{origin} may revoke a host key and can't be read: {problem}. A server could present the revoked key, so the provider does not connect to any \
@@ -260,7 +260,7 @@ impl KnownKeys {
         let mut known = Self::default();
         for entry in entries {
             let about = entry.applies_to_host(&name);
-            // A key that was lost is lost at every port.
+            // A revocation applies at every port.
             let revokes =
                 matches!(entry.kind, EntryKind::RevokedKey(_)) && (about || entry.applies_to_host(&without_port));
             // OpenSSH falls back to the name without its port.
@@ -279,7 +279,7 @@ impl KnownKeys {
         Ok(known)
     }
 
-    /// Only `key` is right, and only as long as it is not revoked.
+    /// Makes `key` the only trusted key. Revocations still apply.
     #[must_use]
     pub fn with_pinned_key(mut self, key: HostKey, origin: &str) -> Self {
         self.trusted = vec![(key, origin.to_owned())];
@@ -288,7 +288,8 @@ impl KnownKeys {
         self
     }
 
-    /// The algorithms of the right keys, to be preferred in the handshake: else a machine with several keys looks changed.
+    /// The algorithms of the trusted keys. The handshake must prefer them, or a server with several keys would seem to
+    /// have a changed key.
     pub fn trusted_algorithms(&self) -> Vec<&str> {
         match self.trusted.as_slice() {
             [] => self.trusted_at_port_22.iter().map(HostKey::algorithm).collect(),
@@ -296,13 +297,13 @@ impl KnownKeys {
         }
     }
 
-    /// The authorities that may vouch for the machine, each with its file and line.
+    /// The keys of the CAs that may certify the server, each with its file and line.
     pub fn ca_keys(&self) -> &[(HostKey, String)] {
         &self.ca_keys
     }
 
-    /// Judges the key that the machine showed. Stricter than OpenSSH: a machine of which a key is known, but that now
-    /// shows one of another algorithm only, has changed.
+    /// Checks the host key that the server presented. This is stricter than OpenSSH: if any key of the server is known,
+    /// a key of another algorithm counts as changed.
     pub fn check_key(&self, seen: &HostKey) -> HostKeyCheckResult {
         if let Some((_, origin)) = self.revoked.iter().find(|(key, _)| key == seen) {
             return HostKeyCheckResult::Revoked {
@@ -344,7 +345,7 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Entry>, (PathBuf, io::Error)> {
                 let text = input::decode(&bytes).map_err(|flaw| (path.clone(), io::Error::other(flaw)))?;
                 entries.extend(parse(&text, path));
             }
-            // HOME may be no folder (`/dev/null`) where nothing is meant to be read.
+            // HOME may be no directory (`/dev/null`) where nothing is meant to be read.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
             Err(error) => return Err((path.clone(), error)),
         }

@@ -1,6 +1,7 @@
-//! Reads one stream of a shell in pieces, and keeps the text between a frame's marks, up to a limit. PURE.
+//! Parses one output stream of the shell chunk by chunk, and keeps the text between a frame's start and end marks, up
+//! to a limit. PURE.
 //!
-//! The search goes on where it stopped, so each byte is looked at once, however small the pieces are.
+//! The search resumes where it stopped, so each byte is scanned once, however small the chunks are.
 
 use std::fmt;
 
@@ -8,28 +9,28 @@ use memchr::memmem::find;
 
 /// The limit on output before the start mark, which comes from login scripts. A long greeting has some 10 kB.
 pub const MAX_BYTES_BEFORE_START_MARK: usize = 256 << 10;
-/// The most on standard output. The longest answer is that of a status where 10,000 connections are held to a member's port for peers and
-/// the server keeps 5,000 snapshots: 1 MB.
+/// The limit on a script's standard output. The largest real output is 1 MB: a status with 10,000 connections to a
+/// member's peer port and 5,000 snapshots on the server.
 pub const MAX_STDOUT_BYTES: usize = 2 << 20;
-/// The most on standard error: some hundred lines, from scripts that fail.
+/// The limit on a script's standard error. Scripts that fail write a few hundred lines.
 pub const MAX_STDERR_BYTES: usize = 1 << 20;
 /// How many bytes before the start mark are kept. If the mark never comes, they have sudo's error.
 const KEPT_BYTES_BEFORE_START_MARK: usize = 16 << 10;
-/// An exit code and the end of its line.
+/// The maximum length of the text that follows the end mark on its line, which is the exit code.
 const MAX_END_MARK_SUFFIX_BYTES: usize = 16;
 
-/// One stream of one frame.
+/// An incremental parser that extracts a script's text between the start and end marks of one output stream.
 #[derive(Debug)]
 pub struct MarkedStream {
     start_mark: Vec<u8>,
     end_mark: Vec<u8>,
     max_bytes: usize,
     stage: ParseStage,
-    /// Before the start mark the last of what came; after that everything since it.
+    /// The most recent bytes until the start mark is found, and from then on all bytes after that mark.
     buffer: Vec<u8>,
-    /// How far `bytes` has been searched for the next mark.
+    /// How far `buffer` has been searched for the next mark.
     search_offset: usize,
-    /// How much came before the start mark, as long as there is none.
+    /// How many bytes have arrived while waiting for the start mark.
     bytes_before_start_mark: usize,
 }
 
@@ -37,19 +38,19 @@ pub struct MarkedStream {
 enum ParseStage {
     BeforeStartMark,
     BetweenMarks,
-    /// The end mark begins here, and its line is not whole yet.
+    /// The end mark begins at this offset, but its line is not complete yet.
     InEndMarkLine(usize),
-    /// As before, and the line is this long.
+    /// The end mark's line is complete. Holds the offset of the mark, and the length of the text after it.
     Complete(usize, usize),
 }
 
-/// Where there was too much.
+/// The part of a stream that exceeded its size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputLimitExceeded {
     BeforeStartMark,
-    /// Between the marks: more than this.
+    /// The text between the marks exceeded this number of bytes.
     BetweenMarks(usize),
-    /// On the line of the end mark.
+    /// The line of the end mark is too long.
     InEndMarkLine,
 }
 
@@ -61,14 +62,15 @@ impl fmt::Display for OutputLimitExceeded {
                 "more than {} KiB before its output began",
                 MAX_BYTES_BEFORE_START_MARK >> 10
             ),
-            Self::BetweenMarks(most) => write!(f, "more than {} KiB of output", most >> 10),
+            Self::BetweenMarks(max) => write!(f, "more than {} KiB of output", max >> 10),
             Self::InEndMarkLine => f.write_str("output whose last line does not end"),
         }
     }
 }
 
 impl MarkedStream {
-    /// `start` is the whole line of the start mark, `end` what the line of the end mark begins with, and the line break before it.
+    /// Creates a parser. `start` is the whole line of the start mark. `end` is the beginning of the end mark's line,
+    /// with the line break before it. `max` limits the bytes between the marks.
     pub fn new(start_mark: Vec<u8>, end_mark: Vec<u8>, max_bytes: usize) -> Self {
         Self {
             start_mark,
@@ -81,18 +83,19 @@ impl MarkedStream {
         }
     }
 
-    /// Takes the next piece. Drops everything after the line of the end mark.
+    /// Parses the next chunk of the stream. Drops everything after the line of the end mark.
     ///
     /// # Errors
-    /// [`OutputLimitExceeded`]; nothing more may be taken in then.
-    pub fn feed(&mut self, piece: &[u8]) -> Result<(), OutputLimitExceeded> {
+    ///
+    /// [`OutputLimitExceeded`]. The caller must not feed more chunks then.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), OutputLimitExceeded> {
         if matches!(self.stage, ParseStage::Complete(..)) {
             return Ok(());
         }
-        self.reserve_buffer(piece.len());
-        self.buffer.extend_from_slice(piece);
+        self.reserve_buffer(chunk.len());
+        self.buffer.extend_from_slice(chunk);
         if self.stage == ParseStage::BeforeStartMark {
-            self.scan_for_start_mark(piece.len())?;
+            self.scan_for_start_mark(chunk.len())?;
         }
         if self.stage == ParseStage::BetweenMarks {
             self.scan_for_end_mark()?;
@@ -103,7 +106,8 @@ impl MarkedStream {
         Ok(())
     }
 
-    /// Grows by half and no further than needed: a vector that doubles would take twice of what is allowed.
+    /// Reserves space for `more` bytes. The buffer grows by half and not beyond the limit, since doubling could take
+    /// twice the allowed memory.
     fn reserve_buffer(&mut self, more: usize) {
         let needed = self.buffer.len() + more;
         if needed > self.buffer.capacity() {
@@ -198,10 +202,10 @@ mod tests {
 
     type ParseOutcome = Result<(bool, Option<(Vec<u8>, Vec<u8>)>), OutputLimitExceeded>;
 
-    fn parse_chunks(pieces: &[&[u8]]) -> ParseOutcome {
+    fn parse_chunks(chunks: &[&[u8]]) -> ParseOutcome {
         let mut marked = new_parser();
-        for piece in pieces {
-            marked.feed(piece)?;
+        for chunk in chunks {
+            marked.feed(chunk)?;
         }
         let text = marked
             .text_and_exit_code()
@@ -246,7 +250,7 @@ mod tests {
         }
     }
 
-    /// Streams of pieces of marks, in which marks are found often, and nearly so more often.
+    /// Generates streams that often contain marks, and more often parts of marks.
     fn arbitrary_streams() -> impl Strategy<Value = Vec<u8>> {
         let part = prop_oneof![
             Just(b"ab<\n".to_vec()),
@@ -268,13 +272,13 @@ mod tests {
             let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(stream.len() + 1)).collect();
             cuts.sort_unstable();
             let mut from = 0;
-            let mut pieces = Vec::new();
+            let mut chunks = Vec::new();
             for cut in cuts {
-                pieces.push(&stream[from..cut]);
+                chunks.push(&stream[from..cut]);
                 from = cut;
             }
-            pieces.push(&stream[from..]);
-            prop_assert_eq!(parse_chunks(&pieces), unsplit.clone());
+            chunks.push(&stream[from..]);
+            prop_assert_eq!(parse_chunks(&chunks), unsplit.clone());
             let bytes: Vec<&[u8]> = stream.chunks(1).collect();
             prop_assert_eq!(parse_chunks(&bytes), unsplit);
         }
@@ -285,8 +289,8 @@ mod tests {
         let chatter = b"welcome to this machine\n".repeat(4000);
         let stream = [&chatter[..], b"ab<\ntext\nab>0\n"].concat();
         for size in [1, 2, 3, 5, 4096, 16_384, 32_769, stream.len()] {
-            let pieces: Vec<&[u8]> = stream.chunks(size).collect();
-            let (_, text) = parse_chunks(&pieces).unwrap();
+            let chunks: Vec<&[u8]> = stream.chunks(size).collect();
+            let (_, text) = parse_chunks(&chunks).unwrap();
             assert_eq!(text, Some((b"text".to_vec(), b"0".to_vec())), "pieces of {size}");
         }
     }
@@ -309,11 +313,11 @@ mod tests {
     #[test]
     fn only_the_end_of_the_text_before_the_mark_is_stored() {
         let mut marked = new_parser();
-        let piece = vec![b'x'; 4096];
+        let chunk = vec![b'x'; 4096];
         let mut taken = 0;
-        while marked.feed(&piece).is_ok() {
-            taken += piece.len();
-            assert!(marked.buffered_bytes().len() <= 2 * KEPT_BYTES_BEFORE_START_MARK + piece.len());
+        while marked.feed(&chunk).is_ok() {
+            taken += chunk.len();
+            assert!(marked.buffered_bytes().len() <= 2 * KEPT_BYTES_BEFORE_START_MARK + chunk.len());
         }
         assert_eq!(taken, MAX_BYTES_BEFORE_START_MARK);
         let mut other = super::MarkedStream::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MAX_BYTES);
@@ -326,9 +330,9 @@ mod tests {
     fn the_buffer_stays_within_its_limit() {
         let mut marked = MarkedStream::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MAX_STDOUT_BYTES);
         marked.feed(b"ab<\n").unwrap();
-        let piece = vec![b'x'; 10_000];
-        while marked.feed(&piece).is_ok() {
-            assert!(marked.buffer.capacity() <= MAX_STDOUT_BYTES + piece.len() + 4);
+        let chunk = vec![b'x'; 10_000];
+        while marked.feed(&chunk).is_ok() {
+            assert!(marked.buffer.capacity() <= MAX_STDOUT_BYTES + chunk.len() + 4);
         }
     }
 }

@@ -1,12 +1,14 @@
-//! Finds a disk that is to be mounted and is not. An empty mount point says nothing about the data on its disk. PURE.
+//! Detects a disk that should be mounted but is not. An empty mount point proves nothing about the data on its disk.
+//! PURE.
 
 use super::{Output, remote_text};
 use crate::host::Fragment;
 
-/// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`parse`] decodes.
+/// Shell functions that detect an unmounted disk: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and
+/// `lacks_mount FOLDER`, whose report [`parse`] decodes.
 pub const SHELL_FUNCTIONS: Fragment = Fragment::functions(include_str!("missing_mount.sh"), &[]);
 
-/// The mount point at which nothing is mounted.
+/// Returns the mount point that a script reported as not mounted, if any.
 pub fn parse(output: &Output) -> Option<String> {
     output.value("unmounted").map(remote_text::to_single_line)
 }
@@ -18,7 +20,8 @@ mod tests {
     use super::*;
     use crate::host::test_shells;
 
-    /// What `missing_mount` prints for `/data/member` in a folder of the test, with these mount points in fstab and in units.
+    /// Returns what `missing_mount` prints for `/data/member` in a temporary directory, with these mount points in
+    /// fstab and in units.
     fn run_missing_mount(prepare: &str, fstab: &str, unit: &str) -> String {
         let said = test_shells().map(|shell| {
             let folder = tempfile::tempdir().expect("a folder");

@@ -1,20 +1,22 @@
-//! The only way to a machine: SSH.
+//! Access to servers over SSH. No other module connects to a server.
 //!
-//! A [`Target`] says where a machine is and who may enter it. [`Hosts`] keeps one SSH connection for each target and
-//! hands out [`Host`]s. A [`Host`] runs [`Script`]s as root (one after the other, one round trip each), uploads large
-//! files, opens TCP tunnels and tells [`HostFacts`].
+//! A [`Target`] has a server's address and credentials. [`Hosts`] keeps one SSH connection for each target and hands
+//! out [`Host`]s. A [`Host`] runs [`Script`]s as root (one after the other, one round trip each), uploads large files,
+//! opens TCP tunnels and collects [`HostFacts`].
 //!
-//! Nothing in here knows of Terraform. Only [`hosts_file`] knows of etcd: a cluster's names, and where their copy is.
+//! This module knows nothing about Terraform. Only [`hosts_file`] knows about etcd: a cluster's host names, and where
+//! their copy is.
 //!
 //! From the inside out:
 //!
-//! * [`shell`], [`script`], `fragment`, `answers`, `output`, `files`, `framing`, `marks`, [`remote_text`], [`known_hosts`], `identity`, [`algorithms`], [`facts`],
-//!   `clock`: PURE. Quoting, scripts and their answers, the conversation with the root shell, host keys, keys of an agent, the handshake's
-//!   methods, what a machine says about itself.
-//! * `ssh`: one thread for each connection, which owns libssh2's session and carries all its channels.
+//! * [`shell`], [`script`], `fragment`, `reported_values`, `output`, `files`, `framing`, `marked_stream`,
+//!   [`remote_text`], [`known_hosts`], `identity`, [`algorithms`], [`facts`], `clock`: PURE. Quoting, scripts and the
+//!   values that they report, the protocol of the root shell, host keys, keys of an agent, the handshake's algorithms,
+//!   and facts about a server.
+//! * `ssh`: one thread for each connection, which owns libssh2's session and serves all its channels.
 //! * `root_shell`: the shell that runs scripts, one at a time.
-//! * `connecting`: from a target to an authenticated connection, through bastions, with patience.
-//! * [`hosts`]: the pool, and what a caller does with a host.
+//! * `connecting`: from a target to an authenticated connection, through bastions, with retries.
+//! * [`hosts`]: the connection pool, and the operations on a host.
 
 pub mod algorithms;
 mod authentication;
@@ -76,10 +78,11 @@ pub use shell::test_shells;
 pub use target::{Credential, HostKeyPolicy, Sudo, Target};
 pub use upload::{Upload, UploadOutcome};
 
-/// POSIX shell functions that make changes outlast a power cut: `sync_files`, `sync_names`, `replace_file` and `remove_files`. Every [`Script`]
-/// has them. A script that is stored on a server includes them itself.
+/// POSIX shell functions that make changes outlast a power cut: `sync_files`, `sync_names`, `replace_file` and
+/// `remove_files`. Every [`Script`] has them. A script that is stored on a server includes them itself.
 pub const DISK_SYNC_FUNCTIONS: &str = include_str!("disk.sh");
-/// A POSIX shell function: `download URL FILE MIB`.
+/// Defines the POSIX shell function `download URL FILE MIB`, which downloads a file of limited size on a server.
 pub const DOWNLOAD_FUNCTION: Fragment = Fragment::functions(include_str!("download.sh"), &[]);
-/// POSIX shell functions: `closed_to USER PATH`, `is_noexec PATH` and `needs_other_place USUAL OTHER`.
+/// POSIX shell functions that check whether a path on a server is usable: `closed_to USER PATH`, `is_noexec PATH` and
+/// `needs_other_place USUAL OTHER`.
 pub const PATH_CHECK_FUNCTIONS: Fragment = Fragment::functions(include_str!("places.sh"), &[PRIVILEGE_FUNCTIONS]);

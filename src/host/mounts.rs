@@ -1,9 +1,9 @@
-//! Finds mounts below folders, and deletes without crossing them. PURE.
+//! Finds mounts below directories, and deletes without crossing them. PURE.
 
 use crate::host::Fragment;
 
-/// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`, `close_folders`.
-/// They need [`super::ANSWERS`], which every script has.
+/// Shell functions that find mounts and delete without crossing them: `mounts`, `decode`, `nothing_mounted_below`,
+/// `delete_trees`, `close_folders`. They need [`super::ANSWERS`], which every script has.
 pub const MOUNT_FUNCTIONS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
 
 #[cfg(test)]
@@ -12,7 +12,7 @@ mod tests {
     use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, test_shells};
     use std::process::{Command, Output};
 
-    /// Runs it in a mount namespace of its own, in each shell that is there.
+    /// Runs the shell text in a private mount namespace, once in each installed shell. Runs nothing without root.
     fn run_in_each_shell(text: &str) -> Vec<Output> {
         if !etcd_lab::needs::root_privileges() {
             return Vec::new();
@@ -38,7 +38,7 @@ mod tests {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// As the kernel writes such names, and as they are.
+    /// The kernel escapes special characters in mount points, and the functions must decode them.
     #[test]
     fn odd_names_of_mount_points_are_read() {
         let text = "

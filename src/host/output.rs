@@ -7,18 +7,18 @@ use super::reported_values::{ReportParseError, ReportedValues};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// Standard output, without the script's answers.
+    /// Standard output, without the lines of reported values.
     pub stdout: String,
     pub stderr: String,
     /// Exit code; 128 + n after signal n.
     pub exit_code: i32,
-    /// From sending to the end of the answer.
+    /// The time from sending the script until its output was complete.
     pub elapsed: Duration,
     reported_values: Result<ReportedValues, ReportParseError>,
 }
 
 impl Output {
-    /// From what a script wrote, and the mark that its answers begin with.
+    /// Parses a script's raw output. `mark` is the prefix of the lines that report values.
     pub fn new(stdout: &str, stderr: String, exit_code: i32, mark: &str) -> Self {
         let (reported_values, stdout) = ReportedValues::parse(stdout, mark);
         Self {
@@ -30,29 +30,30 @@ impl Output {
         }
     }
 
-    /// The output of a script that prints only these answers, one on each line.
+    /// Creates the output of a successful script that reports only these `key=value` lines.
     #[cfg(test)]
     pub(crate) fn from_reported_lines(answers: &str) -> Self {
         Self::new(answers, String::new(), 0, "")
     }
 
-    /// Why its answers can't be used, if they can't. It has none then.
+    /// The error, if the reported values can't be parsed. The output has no values then.
     pub fn parse_error(&self) -> Option<&ReportParseError> {
         self.reported_values.as_ref().err()
     }
 
-    /// The values of a key that may have several (`tell_each`), each as one line.
+    /// Returns the values that the script reported for a multi-valued key (`tell_each`), each as one line.
     pub fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         let values = self.reported_values.as_ref().ok().map(|answers| answers.values(key));
         values.into_iter().flatten()
     }
 
-    /// The one value of a key (`tell`), as one line.
+    /// Returns the value that the script reported for a key (`tell`), as one line.
     pub fn value(&self, key: &str) -> Option<&str> {
         self.reported_values.as_ref().ok()?.value(key)
     }
 
-    /// The one value of a key with all its lines: a file (`tell_file`), or a piece of a log.
+    /// Returns the value that the script reported for a key with all its lines, such as a file (`tell_file`) or part of
+    /// a log.
     pub fn multiline_value(&self, key: &str) -> Option<&str> {
         self.reported_values.as_ref().ok()?.text(key)
     }

@@ -2,7 +2,8 @@
 
 use crate::host::Fragment;
 
-/// Shell functions: `without_root`, `as_owner`, `others_write`, `alone_on`.
+/// Shell functions that drop root's privileges, check who can write to a path, and take locks: `without_root`,
+/// `as_owner`, `others_write`, `alone_on`.
 pub const PRIVILEGE_FUNCTIONS: Fragment = Fragment::functions(include_str!("privilege.sh"), &[]);
 
 #[cfg(test)]
@@ -29,7 +30,7 @@ mod tests {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    /// A folder whose parents are root's alone, as those of a temporary folder are not.
+    /// A test directory whose parents only root can write to, unlike those of a temporary directory.
     struct RootOwnedDir(PathBuf);
 
     impl RootOwnedDir {

@@ -1,4 +1,4 @@
-//! A connection that a program on this machine carries, as with `ProxyCommand` in ssh_config(5).
+//! An SSH transport through a local program, as with `ProxyCommand` in ssh_config(5).
 
 use std::future::Future as _;
 use std::io;
@@ -17,16 +17,17 @@ use super::remote_text::last_lines;
 use crate::host::platform::shell_line;
 use crate::host::ssh::ConnectionStatus;
 
-/// Bytes of its errors that are kept.
+/// How many of the last bytes of the program's standard error are kept.
 const MAX_STDERR_BYTES: usize = 4096;
-/// How long the last errors of a program that ended may take. A child of its own may keep them open for ever.
+/// How long to wait for the remaining standard error after the program's output has ended. A child of the program may
+/// keep it open forever.
 const STDERR_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
-/// The program, its standard input and output being the connection. It ends with this value.
+/// A running `ProxyCommand`, whose standard input and output are the connection. Dropping this value kills the process.
 #[derive(Debug)]
 pub(super) struct ProxyProcess {
     child: Child,
-    /// The first word of the line.
+    /// The program that the command line starts, which is its first field.
     program: PathBuf,
     input: ChildStdin,
     output: ChildStdout,
@@ -36,7 +37,7 @@ pub(super) struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Starts a line of the shell. `fate` gets to know why it ended.
+    /// Starts the command `line` in the local shell. When it ends, the reason is recorded in `status`.
     ///
     /// # Errors
     /// If there is no shell, or no further process.
@@ -68,7 +69,8 @@ impl ProxyProcess {
     }
 
     fn record_exit(&mut self) -> io::Error {
-        // The shell's status for a missing program (POSIX). A program such as ssh may also pass it on from another machine.
+        // The shell's status for a missing program (POSIX). A program such as ssh may also pass it on from another
+        // machine.
         if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(127))
             && !is_installed(&self.program)
         {
@@ -88,12 +90,12 @@ fn is_installed(program: &Path) -> bool {
     program.exists() || std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }
 
-/// Takes in all errors, so that the program never waits, and keeps the last ones.
+/// Reads all of the program's standard error, so that it never blocks, and keeps the last bytes.
 async fn collect_stderr(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
-    let mut piece = [0; 1024];
-    while let Ok(count @ 1..) = stream.read(&mut piece).await {
+    let mut chunk = [0; 1024];
+    while let Ok(count @ 1..) = stream.read(&mut chunk).await {
         let mut buffered = errors.lock().unwrap_or_else(PoisonError::into_inner);
-        buffered.extend(&piece[..count]);
+        buffered.extend(&chunk[..count]);
         let excess = buffered.len().saturating_sub(MAX_STDERR_BYTES);
         buffered.drain(..excess);
     }

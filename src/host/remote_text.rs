@@ -2,12 +2,13 @@
 //!
 //! Control characters stay here. `plugin/text.rs` removes them from all messages to Terraform.
 
-/// The most of one line that is shown.
+/// The maximum number of characters that a message shows of one line.
 const MAX_LINE_CHARS: usize = 400;
-/// The prefix of each further line, so that none looks like Terraform's own output. Terraform leaves such lines as they are.
+/// The prefix of each further line, so that none looks like Terraform's own output. Terraform leaves such lines as they
+/// are.
 const CONTINUATION_INDENT: &str = "\n  ";
 
-/// The text of bytes, of no more bytes than they are: where they are no UTF-8 there are question marks.
+/// Decodes bytes as UTF-8, with `?` for each invalid sequence. The result is never longer than the input.
 pub fn decode_lossy(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -17,7 +18,7 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     text
 }
 
-/// All of it on one line, in single spaces.
+/// Collapses all whitespace and control characters into single spaces, and truncates the resulting line.
 pub fn to_single_line(text: &str) -> String {
     let breaks = |character: char| character.is_whitespace() || character.is_control();
     // A word is at least a byte and the space behind it, so this much is enough for the longest line.
@@ -29,13 +30,14 @@ pub fn to_single_line(text: &str) -> String {
     truncate_line(&words.join(" "))
 }
 
-/// A name or an address as it is, with `\u{fffd}` in the place of what breaks lines: it stays another one than any that is valid.
+/// Makes a name or an address from a server safe for messages, and truncates it. Control characters and line breaks
+/// become `\u{fffd}`, so an invalid name never looks like a valid one.
 pub fn sanitize_name(text: &str) -> String {
     let breaks = |character: char| character.is_control() || matches!(character, '\u{2028}' | '\u{2029}');
     truncate_line(&text.replace(breaks, "\u{fffd}"))
 }
 
-/// As [`sanitize_name`], each of them.
+/// Applies [`sanitize_name`] to each text.
 pub fn sanitize_names(texts: &[String]) -> Vec<String> {
     texts.iter().map(|text| sanitize_name(text)).collect()
 }

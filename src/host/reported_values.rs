@@ -1,33 +1,34 @@
-//! A script's answers: values by key. PURE.
+//! Parses the key-value pairs that a script reports. PURE.
 //!
-//! A script answers by the functions of `answers.sh` alone. Each answer is a line that begins with the frame's nonce, which no other program on
-//! the server knows. So neither a value nor a stray line of another program can make or change an answer. This is the one place where answers
-//! are decoded: it refuses control characters in a line, a key that is there twice, and a key that is no key.
+//! A script reports values only through the functions of `answers.sh`. Each value is a line that begins with the
+//! frame's nonce, which no other program on the server knows. So neither a value nor a stray line of another program
+//! can forge or change a reported value. Only this module decodes them. It rejects control characters in a line, a
+//! duplicate key, and an invalid key.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// The functions that a script answers by.
+/// The shell functions, such as `tell`, with which a script reports values.
 pub const REPORT_FUNCTIONS: &str = include_str!("answers.sh");
 
-/// How many different keys the answers of a script may have. The most that one has is some dozens.
+/// The maximum number of different keys that a script may report. Real scripts have a few dozen at most.
 const MAX_KEYS: usize = 1000;
 
-/// Why what a script answered can't be used. The server is damaged, or lies.
+/// Why the values that a script reported can't be parsed. The server is damaged or malicious.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReportParseError {
-    /// A line has the mark, and is no answer.
+    /// A line has the prefix of a reported value, but is not a valid `key=value` pair.
     #[error("a line is not `key=value` ({0})")]
     MalformedLine(String),
     /// A value has a control character in it.
     #[error("the value of {0} holds a control character")]
     ControlCharacter(String),
-    /// A value is said to be base64, and is not.
+    /// A value is marked as base64, but can't be decoded.
     #[error("the value of {0} is not base64")]
     InvalidBase64(String),
-    /// A key that has one value is there twice.
+    /// A single-valued key is reported twice.
     #[error("{0} appears twice")]
     DuplicateKey(String),
     /// There are more keys than any script has.
@@ -41,11 +42,11 @@ pub(super) struct ReportedValues {
     multi_valued: BTreeMap<String, Vec<ReportedValue>>,
 }
 
-/// A value as it was told.
+/// One decoded value that a script reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReportedValue {
     text: String,
-    /// The same as one line without control characters, if that is another text.
+    /// The text as one line with its control characters escaped. `None` if it has no control characters.
     escaped_line: Option<String>,
 }
 
@@ -56,10 +57,11 @@ impl ReportedValue {
 }
 
 impl ReportedValues {
-    /// The answers among the lines of a script's output, and the other lines.
+    /// Splits a script's output into the reported values (the lines that begin with `mark`) and the remaining text.
     ///
     /// # Errors
-    /// The first line that can't be used.
+    ///
+    /// The error of the first reported line that is invalid.
     pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
         let (mut answers, mut rest, mut fault) = (Self::default(), String::new(), None);
         for line in output.split_inclusive('\n') {
@@ -110,17 +112,17 @@ impl ReportedValues {
         Ok(())
     }
 
-    /// The one value of a key, as one line: control characters are shown as `\n` or `\u{1b}`.
+    /// Returns the value of a single-valued key as one line: control characters are shown as `\n` or `\u{1b}`.
     pub(super) fn value<'a>(&'a self, key: &str) -> Option<&'a str> {
         self.single_valued.get(key).map(ReportedValue::as_single_line)
     }
 
-    /// The one value of a key as it is, with all its lines: the contents of a file.
+    /// Returns the value of a single-valued key unchanged, with all its lines, such as the contents of a file.
     pub(super) fn text<'a>(&'a self, key: &str) -> Option<&'a str> {
         self.single_valued.get(key).map(|told| told.text.as_str())
     }
 
-    /// All values of a key that may have several, each as one line.
+    /// Returns all values of a multi-valued key, each as one line.
     pub(super) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.multi_valued
             .get(key)
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(parse_values(&said(MAX_KEYS + 1)), Err(ReportParseError::TooManyKeys));
     }
 
-    /// Runs `call` with these values in a shell, and decodes the answers.
+    /// Runs the shell text `call` with `values` as its arguments, and parses the values that it reports.
     fn values_reported_by_shell(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
         let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{REPORT_FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
@@ -226,7 +228,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// No value can make another answer, change one, or get lost: in every shell, whatever its bytes.
+        /// In every shell, and whatever its bytes are, a reported value arrives intact and can't forge or change
+        /// another one.
         #[test]
         fn no_value_can_forge_or_change_another(first in proptest::collection::vec(1u8.., 0..60), second in "(\\PC|\n|\r|=|mark-|\\[\\]|:=){0,20}") {
             let first = std::ffi::OsStr::from_bytes(&first);

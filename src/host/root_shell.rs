@@ -23,7 +23,7 @@ use crate::host::ssh::{ChannelStream, RemoteCommand, Ssh};
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 
-/// Why a script has no output, before anybody's names are put to it.
+/// Why a script produced no output. Unlike a `RunError`, it does not name the server or the script.
 #[derive(Debug)]
 pub(super) enum ShellError {
     BecomeRoot(BecomeRootError),
@@ -44,12 +44,12 @@ pub(super) enum ShellError {
 
 struct QueuedScript {
     script: Script,
-    /// Set by the first of two: the shell that sends it, or the caller that withdraws it.
+    /// Set by whichever comes first: the shell task that sends the script, or the caller that withdraws it.
     is_sent_or_withdrawn: Arc<AtomicBool>,
     reply: oneshot::Sender<Result<Output, ShellError>>,
 }
 
-/// The way to a connection's root shell.
+/// A handle for queuing scripts on a connection's root shell.
 #[derive(Clone, Debug)]
 pub(super) struct RootShell {
     jobs: mpsc::Sender<QueuedScript>,
@@ -62,16 +62,17 @@ impl std::fmt::Debug for QueuedScript {
 }
 
 impl RootShell {
-    /// The shell is opened with the first script. It ends with the last clone of this.
+    /// Creates the handle and its task. The shell opens with the first script, and ends when the last clone of the
+    /// handle is dropped.
     pub(super) fn new(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken) -> Self {
         let (jobs, queue) = mpsc::channel(64);
         tokio::spawn(run_queued_scripts(ssh, sudo, cancelled, queue));
         Self { jobs }
     }
 
-    /// Runs a script. Once it has been sent it is seen through to its end, also when the returned future is dropped. It is withdrawn if its turn
-    /// does not come within `patience`.
-    pub(super) async fn run(&self, script: Script, patience: Duration) -> Result<Output, ShellError> {
+    /// Queues a script and waits for its output. A script that was sent runs to completion, even if the returned future
+    /// is dropped. It is withdrawn if it is still queued after `time_limit`.
+    pub(super) async fn run(&self, script: Script, time_limit: Duration) -> Result<Output, ShellError> {
         let (reply, mut answer) = oneshot::channel();
         let gone = || ShellError::ConnectionLost {
             sent: false,
@@ -84,10 +85,10 @@ impl RootShell {
             reply,
         };
         self.jobs.send(job).await.map_err(|_| gone())?;
-        match timeout(patience, &mut answer).await {
+        match timeout(time_limit, &mut answer).await {
             Ok(answered) => answered.map_err(|_| gone())?,
             Err(_) if taken.swap(true, Ordering::Relaxed) => answer.await.map_err(|_| gone())?,
-            Err(_) => Err(ShellError::Busy { waited: patience }),
+            Err(_) => Err(ShellError::Busy { waited: time_limit }),
         }
     }
 }
@@ -163,7 +164,7 @@ async fn run_queued_scripts(
     }
 }
 
-/// 128 bits that a script can't know beforehand.
+/// Returns 128 random bits for a frame's nonce, which a script can't predict.
 pub(super) fn random_nonce() -> u128 {
     // The SSH connection has already needed random bytes. No script may run with a nonce that can be guessed.
     u128::from_be_bytes(random::bytes().expect("the system gives random bytes"))
@@ -171,12 +172,12 @@ pub(super) fn random_nonce() -> u128 {
 
 pub(super) struct OpenShell {
     command: RemoteCommand,
-    /// sudo's password, until it has been sent.
+    /// The line with the sudo password, until it has been sent.
     unsent_password_line: Option<String>,
     has_completed_script: bool,
 }
 
-/// The part of a script's answer that has arrived.
+/// The part of a script's output that has arrived.
 pub(super) struct PartialOutput {
     report_prefix: String,
     stdout: MarkedStream,
@@ -193,7 +194,7 @@ impl PartialOutput {
     }
 }
 
-/// Why a conversation has ended without an answer.
+/// Why the exchange with the shell ended before the script's output was complete.
 pub(super) enum ExchangeError {
     /// The shell ended, or the connection did.
     ConnectionLost {
@@ -219,12 +220,13 @@ impl OpenShell {
         })
     }
 
-    /// Whether the server starts no further command in this connection. It costs a round trip.
+    /// Whether the server refused to start this shell, for example at its session limit. The check costs a round trip.
     pub(super) async fn start_was_refused(&mut self) -> bool {
         matches!((&mut self.command.start_result).await, Ok(Err(_)))
     }
 
-    /// Sends a frame and reads until both streams have its end mark. Nothing is waited for in between: password and script travel together.
+    /// Sends a frame, and reads until both output streams have their end marks. The sudo password and the script are
+    /// sent together, without a round trip in between.
     async fn exchange(&mut self, answer: &mut PartialOutput, bytes: &[u8]) -> Result<Output, ExchangeError> {
         let first = self.unsent_password_line.take().unwrap_or_default();
         let (mut from_shell, mut to_shell) = split(&mut self.command.stdio);
@@ -269,7 +271,8 @@ impl OpenShell {
         }
     }
 
-    /// Puts a name to the end of a shell: no root, no connection, or too much. After the last of these nothing that the server says is believed.
+    /// Determines why the shell failed: it could not become root, lost its connection, or exceeded an output limit. In
+    /// the last case this also closes the connection, since the server can't be trusted.
     fn diagnose_failure(&mut self, ended: ExchangeError, answer: &PartialOutput, ssh: &Ssh) -> ShellError {
         let (sent, error) = match ended {
             ExchangeError::OutputTooLarge(excess) => {
@@ -307,7 +310,8 @@ impl OpenShell {
         }
     }
 
-    /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it shuts it down.
+    /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it
+    /// shuts it down.
     pub(super) async fn send_streaming_script(mut self, frame: &Frame, script: &str) -> io::Result<Self> {
         let first = self.unsent_password_line.take().unwrap_or_default();
         self.command.stdio.write_all(first.as_bytes()).await?;
@@ -318,12 +322,13 @@ impl OpenShell {
         Ok(self)
     }
 
-    /// The stream that leads to the script that [`Self::send_streaming_script`] sent.
+    /// The standard input of the script that [`Self::send_streaming_script`] sent.
     pub(super) fn script_stdin(&mut self) -> &mut ChannelStream {
         &mut self.command.stdio
     }
 
-    /// The output of the script that [`Self::send_streaming_script`] sent, once its input was shut down.
+    /// Waits for the output of the script that [`Self::send_streaming_script`] sent. The caller must have shut down the
+    /// script's input.
     pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
         let mut answer = PartialOutput::for_frame(frame);
         let result = self.exchange(&mut answer, &[]).await;
@@ -331,9 +336,9 @@ impl OpenShell {
     }
 }
 
-async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedStream, piece: &mut [u8]) {
-    while let Ok(count) = stream.read(piece).await {
-        if count == 0 || into.feed(&piece[..count]).is_err() {
+async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedStream, chunk: &mut [u8]) {
+    while let Ok(count) = stream.read(chunk).await {
+        if count == 0 || into.feed(&chunk[..count]).is_err() {
             break;
         }
     }

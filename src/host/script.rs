@@ -11,12 +11,14 @@ use super::init::InitFlavor;
 use super::reported_values;
 use super::shell::{is_variable_name, quote, without_comments};
 
-/// A script without a limit of its own may take this long, or until its call of Terraform ends if that is later.
+/// The time limit of a script that sets none. It is extended to the deadline of the Terraform operation, if that is
+/// later.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A script for a POSIX shell (dash and busybox too), run by root with `set -eu`, `LC_ALL=C`, `umask 077`, in `/`, with nothing on its standard
-/// input. It travels over standard input and so is in no argument list. Background processes must redirect their output, or the script doesn't end.
-/// It answers by `tell` and its like, see `answers`.
+/// A script for a POSIX shell (dash and busybox too), run by root with `set -eu`, `LC_ALL=C`, `umask 077`, in `/`, with
+/// nothing on its standard input. It travels over standard input and so is in no argument list. Background processes
+/// must redirect their output, or the script doesn't end. It reports values with `tell` and related functions; see
+/// `reported_values`.
 ///
 /// `Debug` shows the title only.
 #[derive(Clone)]
@@ -24,12 +26,12 @@ pub struct Script {
     title: String,
     body: String,
     timeout: Duration,
-    /// Whether the limit stays as it is if the caller has more time.
+    /// Whether the timeout stays as it is, even if the caller has more time.
     has_fixed_timeout: bool,
     reports_clock: bool,
-    /// Files that are to be written together, as nothing else came in between.
+    /// Consecutive file writes that are not in `body` yet, so that they can be written together.
     pending_files: Vec<FileSpec>,
-    /// The texts of the fragments with functions that it has.
+    /// The texts of the function fragments that the script already includes.
     included_functions: Vec<&'static str>,
 }
 
@@ -52,14 +54,14 @@ impl Script {
         &self.title
     }
 
-    /// Lets it take this long and no longer, waiting for its turn not counted. For a question that a slow server must not hold up.
+    /// Sets a fixed time limit, for a query that a slow server must not hold up. Time in the queue does not count.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         (self.timeout, self.has_fixed_timeout) = (timeout, true);
         self
     }
 
-    /// Lets it take at least this long, unless [`Self::timeout`] has fixed its limit.
+    /// Raises the script's time limit to at least `time`, unless [`Self::timeout`] has fixed it.
     #[must_use]
     pub fn extend_timeout(mut self, time: Duration) -> Self {
         if !self.has_fixed_timeout {
@@ -68,18 +70,18 @@ impl Script {
         self
     }
 
-    /// Has it answer `clock` before anything else.
+    /// Makes the script report the server's time as `clock` before anything else.
     pub(super) fn with_clock_report(mut self) -> Self {
         self.reports_clock = true;
         self
     }
 
-    /// How long it may take.
+    /// How long the script may run.
     pub fn time_limit(&self) -> Duration {
         self.timeout
     }
 
-    /// Assigns `value` to a shell variable, whatever it holds. A `name` that no variable can have makes the script fail.
+    /// Assigns `value` to a shell variable, safely quoted. An invalid variable `name` makes the script fail.
     #[must_use]
     pub fn set(mut self, name: &str, value: impl AsRef<str>) -> Self {
         let line = if is_variable_name(name) {
@@ -114,10 +116,10 @@ impl Script {
             .line(fragment.text)
     }
 
-    /// Writes a file if it differs in contents, mode or owner. Afterwards `$changed` is 1 if that or an earlier file of this script was written,
-    /// and `changed-file` in its answers tells. A failure ends the script.
+    /// Writes a file if it differs in contents, mode or owner. Afterward `$changed` is 1 if this or an earlier file of
+    /// the script was written, and the script reports `changed-file`. A failure ends the script.
     ///
-    /// Files that follow each other are written together: first all of them beside their places, then each into its place, in order.
+    /// Consecutive files are written together: first all temporary files, then the renames, in order.
     #[must_use]
     pub fn write_file(mut self, file: &FileSpec) -> Self {
         if self.pending_files.iter().any(|other| other.path == file.path) {
@@ -127,7 +129,7 @@ impl Script {
         self
     }
 
-    /// The whole text. It may hold secrets.
+    /// Renders the complete script for an init system, with the shared functions. The text may hold secrets.
     pub(super) fn render(&self, init: InitFlavor) -> String {
         static COMMON_FUNCTIONS: LazyLock<String> =
             LazyLock::new(|| without_comments(&[reported_values::REPORT_FUNCTIONS, WRITE_FILE_FUNCTIONS].concat()));
@@ -141,7 +143,7 @@ impl Script {
         )
     }
 
-    /// The text without the functions that every script has.
+    /// Renders the script without the functions that every script has.
     pub(crate) fn render_body(&self) -> String {
         let last = if self.pending_files.is_empty() {
             String::new()

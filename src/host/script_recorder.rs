@@ -1,5 +1,5 @@
-//! Keeps each script as it is sent, for the golden files of the acceptance tests. The provider that users get has none of this: a script may hold
-//! secrets.
+//! Records each script that is sent, for the golden files of the acceptance tests. Release builds lack this module,
+//! since a script may hold secrets.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use super::script::Script;
 use super::target::Target;
 use crate::ambient::clock;
 
-/// Writes it into the folder that `ACCEPTANCE_SCRIPTS` names, if it names one.
+/// Writes the script into the directory that `ACCEPTANCE_SCRIPTS` names. Does nothing if that variable is not set.
 pub(super) fn record(target: &Target, script: &Script) {
     let Some(folder) = std::env::var_os("ACCEPTANCE_SCRIPTS") else {
         return;

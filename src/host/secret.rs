@@ -1,4 +1,4 @@
-//! Text that must not be seen.
+//! A wrapper for secret text that keeps it out of logs and messages.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The text itself. Every call is a place where it may leak: never format or log what this returns.
+    /// Returns the secret text. Never format or log the result.
     pub fn expose(&self) -> &str {
         &self.0
     }

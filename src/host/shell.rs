@@ -1,4 +1,4 @@
-//! The one place where words of a shell are escaped.
+//! Shell quoting. No other module escapes text for a shell.
 
 /// `text` as one word of a POSIX shell, whatever it holds (except NUL, which no shell word can).
 pub fn quote(text: &str) -> String {
@@ -28,7 +28,7 @@ pub(super) fn without_comments(text: &str) -> String {
         .collect()
 }
 
-/// The shells of this machine that scripts are tried with.
+/// The installed shells that tests run scripts with, each as a command line.
 #[cfg(test)]
 pub fn test_shells() -> impl Iterator<Item = &'static [&'static str]> {
     let shells: [&[&str]; 3] = [&["sh"], &["bash", "--posix"], &["busybox", "sh"]];

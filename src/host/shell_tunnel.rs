@@ -1,4 +1,5 @@
-//! TCP connections through an SSH server that forwards none, as hardened machines have it (`AllowTcpForwarding no`): a shell there carries the bytes.
+//! TCP tunnels through an SSH server that forbids forwarding, as hardened servers do (`AllowTcpForwarding no`). A shell
+//! on the server relays the bytes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +13,28 @@ use super::errors::ConnectError;
 use super::shell::quote;
 use crate::host::ssh::{ChannelStream, Ssh};
 
-/// Connects, says so, and carries bytes until either end is closed. bash alone can connect without a further program.
+/// The script that opens a TCP connection on the server, prints a marker, and relays bytes until either end closes.
+/// Only bash can connect without another program.
 const TUNNEL_SCRIPT: &str = "exec 3<>\"/dev/tcp/$0/$1\" || exit 1; printf connected:; exec 4<&0; cat <&3 & cat <&4 >&3 & wait -n; kill $(jobs -p)";
-/// A trial that says the same as that script, and connects nowhere.
+/// A command that tests whether bash starts. It prints the same marker as [`TUNNEL_SCRIPT`], but connects nowhere.
 const PROBE_COMMAND: &str = "exec bash -c 'printf connected:; read -r'";
-/// The script writes this when it has connected. A login shell may write other text before.
+/// The marker that the tunnel script prints once it has connected. A login shell may print other text before it.
 const CONNECTED_MARKER: &[u8] = b"connected:";
-/// How much of that is read.
+/// The maximum number of bytes to read while waiting for [`CONNECTED_MARKER`].
 const MAX_BYTES_BEFORE_MARKER: usize = 64 * 1024;
-/// Whether the SSH server refused because it forwards no connections. libssh2 has no code for this reason, only this text (`channel.c`).
+/// Whether the SSH server refused because it forwards no connections. libssh2 has no code for this reason, only this
+/// text (`channel.c`).
 pub(super) fn is_forwarding_prohibited(refusal: &str) -> bool {
     refusal.contains("administratively prohibited")
 }
 
-/// How many connections the first SSH connection carries. With the root shell, they fit into `MaxSessions 4`.
+/// How many shell tunnels share the main SSH connection. Together with the root shell, they fit into `MaxSessions 4`.
 const MAX_TUNNELS_ON_MAIN_SSH: usize = 3;
-/// How many more SSH connections may carry the rest. Each member's call keeps two connections to each member.
+/// How many additional SSH connections may be opened for more shell tunnels. Each member's operation keeps two tunnels
+/// to each member.
 const MAX_EXTRA_SSH_CONNECTIONS: usize = 5;
 
-/// Whether the machine can make connections in either way. It costs some round trips.
+/// Whether the server supports tunnels, by SSH forwarding or through a shell. The check costs a few round trips.
 pub(super) async fn can_open_tunnels(ssh: &Ssh) -> bool {
     let Ok((_tunnel, opened)) = ssh.open_tunnel("127.0.0.1", 1) else {
         return true;
@@ -42,7 +46,7 @@ pub(super) async fn can_open_tunnels(ssh: &Ssh) -> bool {
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
 }
 
-/// Whether the machine starts no bash. A timeout or a lost connection proves nothing.
+/// Whether the server definitely can't start bash. A timeout or a lost connection proves nothing, and gives `false`.
 pub(super) async fn cannot_start_bash(ssh: &Ssh) -> bool {
     matches!(
         timeout(DIAL_TIMEOUT / 2, start_tunnel_command(ssh, PROBE_COMMAND.to_owned())).await,
@@ -50,7 +54,7 @@ pub(super) async fn cannot_start_bash(ssh: &Ssh) -> bool {
     ) && ssh.status().close_reason().is_none()
 }
 
-/// Why a connection is not carried.
+/// Why a tunnel through a shell could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ShellTunnelError {
     #[error("the server allows no further SSH session (MaxSessions)")]
@@ -61,7 +65,7 @@ pub(super) enum ShellTunnelError {
     ExtraConnectionFailed(#[from] ConnectError),
 }
 
-/// The SSH connections to one machine whose sessions carry TCP connections.
+/// The SSH connections to one server whose sessions run shell tunnels.
 pub(super) struct ShellTunnelPool {
     main_session_slots: Arc<Semaphore>,
     extra_connections: [Mutex<Option<Arc<Ssh>>>; MAX_EXTRA_SSH_CONNECTIONS],
@@ -75,7 +79,8 @@ impl ShellTunnelPool {
         }
     }
 
-    /// Opens one, over the first SSH connection that has a session left. `connect` makes another SSH connection.
+    /// Opens a shell tunnel to `address` and `port`, over the first SSH connection that has a free session. `connect`
+    /// opens an additional SSH connection.
     pub(super) async fn open<F>(
         &self,
         first: &Ssh,

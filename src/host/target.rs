@@ -1,4 +1,4 @@
-//! Where a machine is, and who may enter it.
+//! The address of an SSH server, and the settings for logging in to it.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +8,8 @@ use super::identity::Identity;
 use super::known_hosts::lookup_name;
 use super::secret::Secret;
 
-/// One machine, and everything that is needed to enter it. Two targets that differ in pinned keys only share one connection.
+/// A server's address and everything that is needed to log in to it. Two targets that differ only in pinned keys share
+/// one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
     /// Name or IP address, as the bastion (or, without one, this machine) resolves it. IPv6 without brackets.
@@ -20,30 +21,32 @@ pub struct Target {
     pub credentials: Vec<Credential>,
     pub host_key_policy: HostKeyPolicy,
     pub host_key_origin: HostKeyOrigin,
-    /// How this user becomes root. Ignored where the user is root, which the machine itself is asked.
+    /// How the SSH user becomes root. Ignored if the server reports that the user is root already.
     pub sudo: Sudo,
-    /// The machine to jump over. It may have a bastion of its own.
+    /// The jump host through which the server is reached. It may have a bastion of its own.
     pub bastion: Option<Box<Target>>,
-    /// A line for this machine's shell whose program carries the connection, in place of TCP or a bastion.
+    /// A local shell command whose standard input and output are the connection, instead of TCP or a bastion.
     pub proxy_command: Option<String>,
-    /// The name of its host key in known_hosts files. `None`: its host and port.
+    /// The name under which known_hosts files list the server. With `None`, they list it by host and port.
     pub host_key_alias: Option<String>,
-    /// A keep-alive is sent this often (whole seconds, 2 at least; zero: never); a peer from which nothing came for three of them is dead.
+    /// The interval between keep-alives: whole seconds, at least 2, or zero for none. A server that sends nothing for
+    /// three intervals counts as dead.
     pub keep_alive_interval: Duration,
 }
 
-/// Where the user changes a machine's host key. Only messages depend on it.
+/// Where a server's expected host key is configured, so that messages can say where to change it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HostKeyOrigin {
     pub is_bastion_key: bool,
-    /// Whether an earlier run has pinned the key, and not the configuration.
+    /// Whether an earlier run pinned the key in Terraform's state, as opposed to the configuration.
     pub is_pinned_in_state: bool,
     /// Whether the user has named the known_hosts file, so that it should exist.
     pub known_hosts_is_explicit: bool,
 }
 
 impl Target {
-    /// Port 22, `sudo` without password, keep-alive each 15 s, no bastion and nothing to authenticate with.
+    /// Creates a target with the defaults: port 22, `sudo` without a password, a keep-alive every 15 s, no bastion and
+    /// no credentials.
     pub fn new(host: impl Into<String>, user: impl Into<String>, host_key_policy: HostKeyPolicy) -> Self {
         Self {
             host: host.into(),
@@ -60,7 +63,7 @@ impl Target {
         }
     }
 
-    /// Host and port by which known_hosts files name its key.
+    /// The host and port under which known_hosts files list the server's key.
     pub fn known_hosts_host_and_port(&self) -> (&str, u16) {
         match &self.host_key_alias {
             // OpenSSH adds no port to an alias.
@@ -69,13 +72,13 @@ impl Target {
         }
     }
 
-    /// The same as one text, as it is in such a file.
+    /// The server's name as known_hosts files spell it: the host, or `[host]:port`.
     pub fn known_hosts_name(&self) -> String {
         let (host, port) = self.known_hosts_host_and_port();
         lookup_name(host, port)
     }
 
-    /// `host:port`, with brackets around IPv6: how messages call this machine.
+    /// The server's address for messages: `host:port`, with brackets around an IPv6 address.
     pub fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -114,26 +117,28 @@ pub enum Credential {
         /// The key's certificates: each the text of a file such as `id_ed25519-cert.pub`.
         certificates: Vec<String>,
     },
-    /// A password; given to `keyboard-interactive` too.
+    /// A password, which is also used for `keyboard-interactive`.
     Password(Secret),
-    /// A file that is configured and can't be read. Only the error of a failed login has this text.
+    /// A configured credential file that can't be read. The text appears only in the error of a failed login.
     UnreadableFile(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum HostKeyPolicy {
-    /// Only a key that is pinned or, when none is, listed in a known_hosts file. One that such a file revokes is never right.
+    /// Accepts only the pinned key or, if none is pinned, a key that a known_hosts file lists. A revoked key is never
+    /// accepted.
     Strict {
-        /// Files in the format of `sshd(8)`; those that don't exist are skipped.
+        /// The known_hosts files, in the format of `sshd(8)`. Those that don't exist are skipped.
         known_hosts: Vec<PathBuf>,
-        /// An OpenSSH line, `ssh-ed25519 AAAA…`. When there is one, only that is right.
+        /// The pinned host key as an OpenSSH line, `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pinned: Option<String>,
     },
-    /// As `Strict`, but a machine of which no key is known is believed; it is for the caller to keep [`HostKey`](super::HostKey) and pin it.
+    /// Like `Strict`, but accepts any key from a server for which none is known. The caller should then store the
+    /// [`HostKey`](super::HostKey) and pin it.
     AcceptNew {
-        /// As in `Strict`.
+        /// The known_hosts files, in the format of `sshd(8)`. Those that don't exist are skipped.
         known_hosts: Vec<PathBuf>,
-        /// As in `Strict`.
+        /// The pinned host key as an OpenSSH line. If it is set, no other key is accepted.
         pinned: Option<String>,
     },
 }
@@ -145,27 +150,27 @@ impl HostKeyPolicy {
         }
     }
 
-    /// The one key that is right, if it has been said.
+    /// The pinned host key, if there is one.
     pub fn pinned(&self) -> Option<&str> {
         match self {
             Self::Strict { pinned, .. } | Self::AcceptNew { pinned, .. } => pinned.as_deref(),
         }
     }
 
-    /// Has only `key` be right, unless the one key that is right has been said.
+    /// Pins `key`, unless a key is pinned already.
     pub fn pin_if_unset(&mut self, key: &str) {
         let (Self::Strict { pinned, .. } | Self::AcceptNew { pinned, .. }) = self;
         pinned.get_or_insert_with(|| key.to_owned());
     }
 
-    /// Whether a machine of which no key is known is believed.
+    /// Whether the policy accepts a server for which no host key is known.
     pub fn accepts_new(&self) -> bool {
         matches!(self, Self::AcceptNew { .. })
     }
 }
 
 impl Target {
-    /// The same target with no pinned key, neither of its own nor of its bastion.
+    /// Removes the pinned host keys of this target and of its bastions.
     #[must_use]
     pub fn without_pins(mut self) -> Self {
         let (HostKeyPolicy::Strict { pinned, .. } | HostKeyPolicy::AcceptNew { pinned, .. }) =
@@ -179,9 +184,9 @@ impl Target {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Sudo {
-    /// Not at all: the user must be root already.
+    /// sudo is not used, so the SSH user must be root.
     Disabled,
-    /// With `sudo`, unless the machine says that the user is root.
+    /// sudo is used, unless the server reports that the SSH user is root.
     Enabled {
         /// The user's password, where sudo asks for one. It travels over standard input.
         password: Option<Secret>,

@@ -1,10 +1,12 @@
-//! Rules of tmpfiles.d that lock a member out of its folders at each boot. Flatcar has one for `/var/lib/etcd`. PURE.
+//! Detects tmpfiles.d rules that lock a member out of its directories at each boot. Flatcar has one for
+//! `/var/lib/etcd`. PURE.
 
 use std::fmt;
 
 use super::{Fragment, Output};
 
-/// The shell function `tell_reset USER DATA PATH…`.
+/// Defines the shell function `tell_reset USER DATA PATH…`, which reports a tmpfiles.d rule that would lock the member
+/// out.
 pub const REPORT_RULE_FUNCTION: Fragment = Fragment::functions(include_str!("tmpfiles.sh"), &[]);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +17,8 @@ pub struct LockoutRule {
 }
 
 impl LockoutRule {
-    /// The paths go into a command for root, so an answer with a character that a shell interprets is dropped.
+    /// Parses the rule that a script reported, if any. A report with shell metacharacters is ignored, since its paths
+    /// go into a command for root.
     pub fn parse(output: &Output) -> Option<Self> {
         let mut words = output.value("reset-at-boot")?.splitn(3, ' ');
         let line_number = words.next()?.parse().ok()?;
@@ -33,13 +36,13 @@ impl LockoutRule {
         })
     }
 
-    /// The end of the command, for a folder that the rule has closed already.
+    /// Returns a suffix for the suggested command that restores access to a directory that the rule has already locked.
     pub fn restore_access_command(&self) -> String {
         format!(" && chown root:root {0} && chmod o+x {0}", self.affected_dir)
     }
 }
 
-/// As the rest of a sentence, and a paragraph with the command.
+/// Describes the rule as the rest of a sentence, followed by a paragraph with the command that fixes it.
 impl fmt::Display for LockoutRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

@@ -1,4 +1,4 @@
-//! Large files, over a channel of their own, in flat memory.
+//! Uploads large files over a separate SSH channel, in constant memory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::shell::quote;
 use super::{DISK_SYNC_FUNCTIONS, compression, reported_values};
 use crate::host::ssh::Ssh;
 
-/// Bytes that are read and sent at once.
+/// How many bytes are read and sent at once.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// How long the machine may take to accept one piece. A caller with more time waits longer.
+/// How long the server may take to accept one chunk. A caller with a later deadline waits longer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A local file and where it goes.
+/// A local file to upload, and its destination on the server.
 #[derive(Clone, Debug)]
 pub struct Upload {
     pub local_path: PathBuf,
@@ -30,21 +30,23 @@ pub struct Upload {
     pub mode: u32,
     /// The expected SHA-256 of the file on the server, in lower-case hex.
     pub sha256: String,
-    /// Whether to look first if the machine has it already: a round trip. That also tells whether it can unpack the file.
+    /// Whether to check first if the server already has the file, at the cost of a round trip. The check also finds out
+    /// whether the upload can be compressed.
     pub skip_if_present: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadOutcome {
     AlreadyPresent,
-    /// It was sent and put in place.
+    /// The file was uploaded and renamed into place.
     Sent {
         bytes: u64,
     },
 }
 
 impl Host {
-    /// Brings a file to the machine: to a temporary file beside its place, compared with `sha256`, then renamed. Owned by root.
+    /// Uploads a file to a temporary path next to its destination, verifies its `sha256`, and renames it into place.
+    /// Root owns the file.
     ///
     /// # Errors
     /// [`UploadError`]; nothing is in place then.
@@ -105,24 +107,24 @@ impl Host {
                     .map_or_else(|| error.to_string(), str::to_owned),
             )
         })?;
-        let mut piece = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         let (mut bytes, mut waited) = (0, Duration::ZERO);
         let mut digest = Sha256::new();
         loop {
             let count = tokio::select! {
-                count = reader.read(&mut piece) => count.map_err(local)?,
+                count = reader.read(&mut chunk) => count.map_err(local)?,
                 () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
             };
-            digest.update(&piece[..count]);
+            digest.update(&chunk[..count]);
             // The empty piece at the end is packed too, since gzip refuses an empty input.
             let packed =
-                packs.then(|| compression::gzip_chunk(&piece[..count], compression::choose_level(bytes, waited)));
+                packs.then(|| compression::gzip_chunk(&chunk[..count], compression::choose_level(bytes, waited)));
             let (packed, offered) = (packed.transpose().map_err(local)?, std::time::Instant::now());
             let taking = tokio::time::timeout(
                 stall,
                 shell
                     .script_stdin()
-                    .write_all(packed.as_deref().unwrap_or(&piece[..count])),
+                    .write_all(packed.as_deref().unwrap_or(&chunk[..count])),
             );
             let sent = tokio::select! {
                 sent = taking => sent.map_err(|_| stalled())?,
@@ -159,7 +161,7 @@ impl Host {
         }
     }
 
-    /// Whether the machine has the file, and whether it has gzip.
+    /// Returns whether the server already has the file, and whether it has gzip.
     async fn probe_upload_destination(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
         let script = Script::new("looking for a file").set("path", &upload.remote_path).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
@@ -174,7 +176,7 @@ impl Host {
     }
 }
 
-/// Reads the file from standard input. Exit code 3: another checksum.
+/// Builds the script that receives an upload from standard input. It exits with code 3 if the checksum differs.
 fn receiving_script(upload: &Upload, is_packed: bool) -> String {
     format!(
         r#"set -eu

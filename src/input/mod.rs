@@ -1,37 +1,40 @@
-//! Keys, certificates and paths as people save and paste them. PURE.
+//! Normalizes keys, certificates and paths as people save and paste them. PURE.
 //!
-//! Every reader of such a text calls [`normalize_whitespace`] first, and asks [`diagnose_key_text`] why a text can't be read.
+//! Every reader of such a text calls [`normalize_whitespace`] first, and calls [`diagnose_key_text`] to explain a text
+//! that can't be parsed.
 
 mod secrets;
 
 pub use secrets::{redact, resembles_file_contents};
 
-/// Why a text that is meant to hold a key or a certificate does not. No message repeats the text.
+/// Why a text that should hold a key or a certificate can't be used. No message quotes the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyTextError {
-    /// Windows PowerShell writes files so.
+    /// The text is encoded as UTF-16, as Windows PowerShell saves files.
     #[error("it is saved as UTF-16. Save it as UTF-8")]
     Utf16,
-    /// It has passed through JSON or a shell.
+    /// The line breaks are escape sequences, as after passing through JSON or a shell.
     #[error("it has the two characters \\n in place of its line breaks. Give it with real line breaks")]
     EscapedLineBreaks,
-    /// It has passed through a form with one line.
+    /// The text has lost its line breaks, as after pasting it into a single-line form field.
     #[error("it has lost its line breaks. Give it with the line breaks that its file has")]
     MissingLineBreaks,
-    /// The name of its file is given in its place.
+    /// The text is the path of a file instead of its contents.
     #[error("it is the path of a file, but the file's contents are needed. Write file(\"…\") around the path")]
     PathInsteadOfContents,
-    /// It is blank.
+    /// The text is empty or only whitespace.
     #[error("it is empty")]
     Empty,
 }
 
-/// U+FFFD replaces a carriage return or a byte order mark in states of schema version 1 and earlier.
+/// Whether a character is whitespace or an invisible mark to trim from a line. That includes U+FFFD, which replaces a
+/// carriage return or a byte order mark in states of schema version 1 and earlier.
 fn is_padding(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{feff}' | '\u{fffd}' | '\u{200b}')
 }
 
-/// The text with Unix line ends, and without byte order marks, indentation and blanks at the ends of lines. A clean text keeps every byte.
+/// The text with Unix line ends, and without byte order marks, indentation and blanks at the ends of lines. A clean
+/// text keeps every byte.
 #[must_use]
 pub fn normalize_whitespace(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
@@ -42,7 +45,7 @@ pub fn normalize_whitespace(text: &str) -> String {
     lines.join("\n")
 }
 
-/// The tidied text of a file.
+/// Decodes a file's bytes as UTF-8, and normalizes the whitespace.
 ///
 /// # Errors
 /// [`KeyTextError::Utf16`].
@@ -53,7 +56,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, KeyTextError> {
     }
 }
 
-/// The mistake in a text that should be the contents of a key's or a certificate's file, if it is a usual one.
+/// Returns the mistake in a text that should be the contents of a key or certificate file, if it is a common one.
 #[must_use]
 pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
     let text = normalize_whitespace(text);
@@ -78,7 +81,7 @@ pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
     }
 }
 
-/// A block of PEM as an editor or a heredoc leaves it, each with its name.
+/// Returns named variants of a PEM block as editors and heredocs leave it, such as with CRLF or indentation, for tests.
 #[cfg(test)]
 pub fn whitespace_variants(clean: &str) -> Vec<(&'static str, String)> {
     let each_line = |form: &dyn Fn(&str) -> String| clean.lines().map(form).collect::<String>();

@@ -1,9 +1,10 @@
-//! Private keys that were written where a path or a name belongs.
+//! Detects and redacts private keys that were written where a path or a name belongs.
 
 pub(super) const AGE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 const PEM_PRIVATE_KEY_MARKER: &str = "PRIVATE KEY-----";
 const PUTTY_KEY_PREFIX: &str = "PuTTY-User-Key-File";
-/// How keys on one line begin: those of age, a block of PEM in base64, and the body of an OpenSSH key.
+/// The prefixes of private keys that fit on one line: age keys, a base64-encoded PEM block, and the body of an OpenSSH
+/// key.
 const SINGLE_LINE_KEY_PREFIXES: [&str; 4] = [
     "AGE-SECRET-KEY-1",
     "AGE-SECRET-KEY-PQ-",
@@ -11,10 +12,11 @@ const SINGLE_LINE_KEY_PREFIXES: [&str; 4] = [
     "b3BlbnNzaC1rZXkt",
 ];
 const REDACTED_PLACEHOLDER: &str = "(a private key, not shown)";
-/// In bytes: `NAME_MAX` of the usual file systems, in characters of up to four bytes.
+/// The maximum length of a file name in bytes: `NAME_MAX` of the usual file systems, with up to four bytes for each
+/// character.
 const MAX_FILE_NAME_BYTES: usize = 1020;
 
-/// Whether a text has the contents of a file, and can't be its path. Such a text may be a secret.
+/// Whether a text is the contents of a file and can't be its path. Such a text may be a secret.
 #[must_use]
 pub fn resembles_file_contents(text: &str) -> bool {
     text.trim().contains(['\n', '\r'])
@@ -25,7 +27,8 @@ pub fn resembles_file_contents(text: &str) -> bool {
         || text.split(['/', '\\']).any(|name| name.len() > MAX_FILE_NAME_BYTES)
 }
 
-/// The text without the private keys in it. A key whose end can't be found takes the rest of the text with it.
+/// Replaces the private keys in a text with a placeholder. If the end of a key can't be found, the rest of the text is
+/// removed too.
 #[must_use]
 pub fn redact(text: &str) -> String {
     let (mut shown, mut rest) = (String::new(), text);

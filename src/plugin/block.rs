@@ -18,15 +18,16 @@ pub use list::{ListRequest, ListResource, ListResult, ListResultSender};
 
 #[derive(Clone, Debug, Default)]
 pub struct Context {
-    /// Cancelled when Terraform asks to stop: end at the next safe point and return the state reached.
+    /// Canceled when Terraform requests a stop. The block should then end at the next safe point, and return the state
+    /// that it has reached.
     pub stop: CancellationToken,
 }
 
-/// Why something can only be planned in a later run. Terraform 1.15 waits only where it was built to try that out
+/// Why a block can only be planned in a later run. Terraform 1.15 defers changes only in experimental builds
 /// (`-allow-deferral`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deferral {
-    /// Something in its configuration is not known yet.
+    /// A value in the block's configuration is not known yet.
     ConfigurationUnknown,
     /// Something in the provider's configuration is not known yet.
     ProviderUnknown,
@@ -41,36 +42,36 @@ pub struct ReadRequest {
 pub struct ReadResponse {
     /// The current state; null if the resource is gone.
     pub state: Value,
-    /// The private state to store with it.
+    /// The private state to store with the new state.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
 
 pub struct PlanRequest {
-    /// The state before; null for a create.
+    /// The prior state. Null for a create.
     pub prior: Value,
-    /// The plan as far as the schema tells; null for a delete.
+    /// The planned state as derived from the schema alone, for the block to refine. Null for a delete.
     pub planned: Value,
     /// The configuration, with write-only values.
     pub config: Value,
     pub private: Vec<u8>,
 }
 
-/// A block's answer to a plan request.
+/// A block's response to a plan request.
 pub struct PlanResponse {
-    /// The state after, with unknowns.
+    /// The planned new state, which may have unknown values.
     pub planned: Value,
     /// Attributes whose change needs a new resource, beside those that the schema marks.
     pub requires_replace: Vec<Path>,
-    /// To be given to apply.
+    /// The private state that Terraform passes to the apply.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
 
 pub struct ApplyRequest {
-    /// The state before; null for a create.
+    /// The prior state. Null for a create.
     pub prior: Value,
-    /// The state after, with unknowns; null for a delete.
+    /// The planned new state, which may have unknown values. Null for a delete.
     pub planned: Value,
     /// The configuration, with write-only values; null for a delete.
     pub config: Value,
@@ -82,13 +83,13 @@ pub struct ApplyRequest {
 pub struct ApplyResponse {
     /// The state reached; null if the resource does not exist (any more).
     pub state: Value,
-    /// The private state to store with it.
+    /// The private state to store with the new state.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
 
 impl ApplyResponse {
-    /// This step changed nothing.
+    /// Creates the response for an apply that changed nothing: it keeps the prior state.
     pub fn refused(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
         Self {
             state: prior,
@@ -108,18 +109,18 @@ impl ApplyResponse {
     }
 }
 
-/// A resource that Terraform is to take over.
+/// A request to import an existing object as a resource.
 pub struct ImportRequest {
-    /// The identifier that the user gave, where it was one.
+    /// The import ID, if the user imports by ID.
     pub id: Option<String>,
-    /// The identity that the user gave, where it was one.
+    /// The resource identity, if the user imports by identity.
     pub identity: Value,
 }
 
 pub struct ImportResponse {
-    /// A state that the read after it completes.
+    /// A partial state, which the read after the import completes.
     pub state: Value,
-    /// The private state to store with it.
+    /// The private state to store with the imported state.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
@@ -142,13 +143,13 @@ pub trait Resource: Send + Sync {
 
     fn schema(&self) -> Schema;
 
-    /// The attributes of the resource's identity (Terraform 1.12 and later); empty if it has none. Required ones are in every identity; optional ones
-    /// may be null, and may be for the import only.
+    /// The attributes of the resource's identity (Terraform 1.12 and later); empty if it has none. Required ones are in
+    /// every identity; optional ones may be null, and may be for the import only.
     fn identity_attributes(&self) -> Vec<Attribute> {
         Vec::new()
     }
 
-    /// The identity of a state. By default the attributes of the same names.
+    /// Extracts the resource's identity from a state. By default it takes the attributes of the same names.
     fn identity_from_state(&self, state: &Value) -> Value {
         Value::Map(
             self.identity_attributes()
@@ -166,7 +167,8 @@ pub trait Resource: Send + Sync {
 
     async fn read(&self, context: &Context, request: ReadRequest) -> ReadResponse;
 
-    /// Whether it can only be planned later. Asked for where Terraform can wait; elsewhere `plan` is asked at once.
+    /// Returns the reason to defer this resource's plan to a later run, if any. It has an effect only if Terraform
+    /// allows deferrals. Otherwise `plan` is called at once.
     fn deferral(&self, request: &PlanRequest) -> Option<Deferral> {
         let _ = request;
         None
@@ -183,7 +185,7 @@ pub trait Resource: Send + Sync {
         }
     }
 
-    /// Says what a delete would mean, and what is to be given to it.
+    /// Plans a delete. Returns the private state to pass to the delete, and diagnostics about its consequences.
     async fn plan_destroy(&self, context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let _ = (context, prior);
         (private, Diagnostics::new())
@@ -208,10 +210,11 @@ pub trait Resource: Send + Sync {
         }
     }
 
-    /// Brings state of an older schema version to this one. The default drops attributes that are gone.
+    /// Upgrades a state of an older schema version to the current one. By default, removed attributes are dropped.
     ///
     /// # Errors
-    /// If it can't be brought over, with what to do.
+    ///
+    /// A diagnostic with advice, if the state can't be upgraded.
     fn upgrade_state(&self, version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         let _ = version;
         Ok(state)
@@ -225,7 +228,7 @@ pub struct DataSourceResponse {
     pub diagnostics: Diagnostics,
 }
 
-/// A data source: something to be looked at, and never changed.
+/// A Terraform data source, which reads information and changes nothing.
 #[async_trait]
 pub trait DataSource: Send + Sync {
     /// The full type name, such as `etcd_cluster_status`.
@@ -239,32 +242,33 @@ pub trait DataSource: Send + Sync {
         Diagnostics::new()
     }
 
-    /// Looks. The configuration is wholly known, with defaults where it had null.
+    /// Reads the data source. The configuration is wholly known, with defaults in place of nulls.
     async fn read(&self, context: &Context, config: Value) -> DataSourceResponse;
 }
 
 pub struct Parameter {
     pub name: &'static str,
     pub r#type: Type,
-    /// Its description, in Markdown.
+    /// The parameter's description, in Markdown.
     pub description: &'static str,
-    /// Whether it takes values with unknown parts. Otherwise Terraform does not call the function before all of it is known.
+    /// Whether the parameter accepts values with unknown parts. Otherwise Terraform calls the function only once the
+    /// argument is wholly known.
     pub allows_unknown: bool,
 }
 
 #[derive(Debug)]
 pub struct FunctionError {
     pub message: String,
-    /// The argument that it is about, counted from 0.
+    /// The index of the argument that caused the error, counted from 0.
     pub argument_index: Option<i64>,
 }
 
 /// A function of the provider (Terraform 1.8 and later).
 pub trait Function: Send + Sync {
     fn name(&self) -> &'static str;
-    /// One line.
+    /// A one-line summary of the function.
     fn summary(&self) -> &'static str;
-    /// Its description, in Markdown.
+    /// The function's description, in Markdown.
     fn description(&self) -> &'static str;
     fn parameters(&self) -> Vec<Parameter>;
     /// A last parameter that a call may leave out. Terraform knows it as a variadic one.
@@ -272,7 +276,7 @@ pub trait Function: Send + Sync {
         None
     }
     fn return_type(&self) -> Type;
-    /// Computes. Arguments are known, unless a parameter may be unknown.
+    /// Computes the function's result. The arguments are wholly known, unless a parameter allows unknown values.
     ///
     /// # Errors
     /// If the arguments make no sense.
@@ -287,24 +291,26 @@ pub trait Provider: Send + Sync {
     /// Checks the provider's configuration as far as it is known.
     async fn validate(&self, config: &Value) -> Diagnostics;
 
-    /// Takes the configuration; called once, before any resource is planned, read or applied.
+    /// Configures the provider. It is called once, before any resource is planned, read or applied.
     /// Values may be unknown while planning.
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics;
 
-    /// Whether what it was configured with is not enough to look at anything yet. Where Terraform can wait, data are read and imports made later
-    /// then; elsewhere, and for everything else, the blocks are asked at once.
+    /// Returns the reason to defer, if the provider's configuration is not yet known well enough to read anything. If
+    /// Terraform allows deferrals, data source reads and imports then wait for a later run. All other calls go to the
+    /// blocks at once.
     fn deferral(&self) -> Option<Deferral> {
         None
     }
 
-    /// A plan begins, after changes that this process has carried out. Terraform does not say so, and has one process do several runs where a
-    /// test (`terraform test`) has the provider's configuration.
+    /// Called when a plan begins after this process has applied changes. Terraform does not announce this, and uses one
+    /// process for several runs if a test (`terraform test`) configures the provider.
     fn on_new_run(&self) {}
 
-    /// This process refreshes resources. One that only plans how to destroy them does not.
+    /// Called when this process refreshes a resource. A process that only plans a destroy never gets this call.
     fn on_refresh(&self) {}
 
-    /// The findings of a resource's plan that Terraform is to get. `deletes`: it is the plan of a delete.
+    /// Selects the diagnostics of a resource's plan that are passed to Terraform. `deletes` is true for the plan of a
+    /// delete.
     fn filter_plan_diagnostics(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
         findings
     }

@@ -16,7 +16,8 @@
 //! ```
 //!
 //! * `HOUSE.attributes()` is the schema. A doc comment is the description. The brackets call methods of `Attribute`.
-//! * `HOUSE.door().colour()` is a [`Field`](super::field::Field). It reads and writes values, and is the path of a diagnostic.
+//! * `HOUSE.door().colour()` is a [`Field`](super::field::Field). It reads and writes values, and is the path of a
+//!   diagnostic.
 //! * The struct `House` is the model. It has only the `pub` attributes, so the others may be unknown or secret.
 //! * `+ { … }` after the struct adds fields to the model that are no attributes.
 
@@ -27,7 +28,7 @@ use super::value::Value;
 
 /// A Rust type that an attribute may have.
 pub trait DeclaredType {
-    /// The `T` of its `Field<T>`.
+    /// The `T` of the `Field<T>` that accesses an attribute of this type.
     type Holds;
     fn kind() -> AttributeKind;
 }
@@ -72,7 +73,7 @@ fn collection_kind(
     }
 }
 
-/// Declares blocks and nested objects, as the module's text shows.
+/// Declares blocks and nested objects, as the module's documentation shows.
 macro_rules! attributes {
     ($(
         $(#[$meta:meta])*

@@ -8,7 +8,7 @@ pub enum Severity {
     Warning,
 }
 
-/// The codes of the protocol's own messages. Blocks have theirs in `warnings.rs`.
+/// The diagnostic codes of the protocol layer. Blocks define theirs in `warnings.rs`.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ProtocolCode {
@@ -22,11 +22,12 @@ pub(crate) enum ProtocolCode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     pub severity: Severity,
-    /// A name that stays while texts change. Every warning has one, and so has the error for a refusal.
+    /// A stable identifier that does not change with the message's text. Every warning has one, and so has the error
+    /// for a refusal.
     pub code: Option<&'static str>,
-    /// One line.
+    /// A one-line summary of the problem.
     pub summary: String,
-    /// The observation and the advice, in sentences.
+    /// What was observed and what to do about it, in full sentences.
     pub detail: String,
     pub path: Option<Path>,
 }
@@ -48,7 +49,7 @@ impl Diagnostic {
         Self::error(summary, detail).into_warning(code)
     }
 
-    /// For an error that must not stop this operation.
+    /// Downgrades the diagnostic to a warning with this code, for an error that must not stop the operation.
     #[must_use]
     pub fn into_warning(self, code: &'static str) -> Self {
         Self {
@@ -58,14 +59,14 @@ impl Diagnostic {
         }
     }
 
-    /// A code that it has already is the more exact one, and stays.
+    /// Sets the code, unless the diagnostic already has one, which is more specific.
     #[must_use]
     pub fn with_default_code(mut self, code: Option<&'static str>) -> Self {
         self.code = self.code.or(code);
         self
     }
 
-    /// The same, about one attribute.
+    /// Attaches the diagnostic to the attribute at `path`.
     #[must_use]
     pub fn at(mut self, path: impl Into<Path>) -> Self {
         self.path = Some(path.into());
@@ -90,7 +91,7 @@ impl Diagnostics {
         self.0.extend(other.0);
     }
 
-    /// See [`Diagnostic::with_default_code`].
+    /// Sets the code of each diagnostic that has none.
     #[must_use]
     pub fn with_default_code(self, code: &'static str) -> Self {
         self.into_iter().map(|one| one.with_default_code(Some(code))).collect()
@@ -104,7 +105,7 @@ impl Diagnostics {
         self.0.is_empty()
     }
 
-    /// All, in the order they were added.
+    /// Iterates over the diagnostics in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = &Diagnostic> {
         self.0.iter()
     }

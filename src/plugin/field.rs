@@ -1,6 +1,7 @@
 //! Typed access to the attributes of a declaration ([`super::declare`]).
 //!
-//! Plans and states stay [`Value`]s, since any part of them may be unknown. A [`Field`] names one part, and knows its type.
+//! Plans and states stay [`Value`]s, since any part of them may be unknown. A [`Field`] names one part, and knows its
+//! type.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +11,7 @@ use super::path::Path;
 use super::schema::{Attribute, AttributeKind};
 use super::value::Value;
 
-/// The most names in a field. A test checks that no schema needs more.
+/// The maximum nesting depth of a field. A test checks that no schema needs more.
 pub const MAX_DEPTH: usize = 4;
 
 /// A declared attribute of type `T`, such as `MEMBER.cluster().name()`. `Field<Value>` may have any type.
@@ -22,7 +23,7 @@ pub struct Field<T = Value> {
 }
 
 impl<T> Field<T> {
-    /// An object itself. Only declarations call it.
+    /// Creates the field for a declared object itself, with an empty path. Only declarations call it.
     pub(crate) const fn root(declaration: fn() -> Attribute) -> Self {
         Self {
             path_names: [""; MAX_DEPTH],
@@ -32,7 +33,7 @@ impl<T> Field<T> {
         }
     }
 
-    /// An attribute of this object. Only declarations call it.
+    /// Creates the field for an attribute of this object. Only declarations call it.
     pub(crate) const fn child<U>(mut self, name: &'static str, declaration: fn() -> Attribute) -> Field<U> {
         self.path_names[self.depth] = name;
         Field {
@@ -56,7 +57,7 @@ impl<T> Field<T> {
         self.path_names[self.depth.saturating_sub(1)]
     }
 
-    /// Its path, if the declared object is the block. Otherwise use [`Path::join`].
+    /// The field's path, if the declared object is the block itself. For a nested object use [`Path::join`].
     pub fn to_path(self) -> Path {
         Path::root().join(self)
     }
@@ -65,18 +66,19 @@ impl<T> Field<T> {
         (self.declaration)()
     }
 
-    /// Its schema in a block that takes the value from another block: optional, with the same name and type.
+    /// Returns the field's schema for a block that takes the value from another block: optional, with the same name and
+    /// type.
     pub fn as_optional_input(self) -> Attribute {
         let declared = self.attribute();
         Attribute::new(declared.name, declared.kind).describe(declared.description)
     }
 
-    /// The same with another description.
+    /// Returns the field's schema as an optional input, like [`Self::as_optional_input`], but with this description.
     pub fn as_described_input(self, description: &'static str) -> Attribute {
         self.as_optional_input().describe(description)
     }
 
-    /// The schemas of the attributes in it.
+    /// Returns the schemas of the attributes that are nested in this field.
     pub fn attributes(self) -> Vec<Attribute> {
         match self.attribute().kind {
             AttributeKind::Plain(_) => Vec::new(),
@@ -87,7 +89,7 @@ impl<T> Field<T> {
         }
     }
 
-    /// The same without some of them.
+    /// Returns the schemas of the nested attributes, except for those in `omitted`.
     pub fn attributes_without(self, omitted: &[Field]) -> Vec<Attribute> {
         let mut all = self.attributes();
         all.retain(|one| omitted.iter().all(|field| field.as_str() != one.name));
@@ -95,11 +97,11 @@ impl<T> Field<T> {
     }
 }
 
-/// A field with a map in it.
+/// A field whose value is a map.
 pub type MapField = Field<BTreeMap<String, Value>>;
 
 impl MapField {
-    /// The path of one element.
+    /// Returns the path of the map's element with this key.
     pub fn entry_path(self, key: &str) -> Path {
         self.to_path().key(key)
     }
@@ -153,7 +155,7 @@ impl Path {
 #[diagnostic::on_unimplemented(note = "use a declared field, or `entry` for the key of a map")]
 pub trait AttributeSelector {
     type Holds;
-    /// The names that lead to it, outermost first.
+    /// The attribute names that lead to the selected attribute, outermost first.
     fn path_names(&self) -> &[&str];
 }
 
@@ -181,12 +183,14 @@ impl AttributeSelector for &str {
 }
 
 impl Value {
-    /// The attribute: known, null or unknown. It is null if an object around it is null or unknown.
+    /// Returns the value of an attribute, which may be null or unknown. It is null if an enclosing object is null or
+    /// unknown.
     pub fn get(&self, field: impl AttributeSelector) -> &Value {
         self.at_path(field.path_names())
     }
 
-    /// The attribute's content. `None` if it is null or unknown. A list or map may still have unknown elements.
+    /// Returns an attribute's value as a Rust type. `None` if it is null or unknown. A list or map may still have
+    /// unknown elements.
     pub fn known<T: ReadableFieldType>(&self, field: impl AttributeSelector<Holds = T>) -> Option<T::Known<'_>> {
         T::read(self.get(field))
     }
@@ -205,7 +209,7 @@ impl Value {
         }
     }
 
-    /// An object of fields that code selects. `object!` is for fixed ones.
+    /// Builds an object from fields that are chosen at run time. For a fixed set of fields use `object!`.
     pub fn from_fields<T>(fields: impl IntoIterator<Item = (Field<T>, Value)>) -> Value {
         let named = fields
             .into_iter()
@@ -216,9 +220,9 @@ impl Value {
 
 /// A type of field that [`Value::known`] reads.
 pub trait ReadableFieldType {
-    /// The content, borrowed from the value.
+    /// The Rust type of a known value, borrowed from the [`Value`].
     type Known<'a>;
-    /// `None` if the value is null, unknown or of another type.
+    /// Extracts the Rust value. `None` if the value is null, unknown or of another type.
     fn read(value: &Value) -> Option<Self::Known<'_>>;
 }
 

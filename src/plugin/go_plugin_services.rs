@@ -16,25 +16,26 @@ use super::proto::health::health_check_response::ServingStatus;
 use super::proto::health::health_server::Health;
 use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 
-/// The name under which go-plugin asks for health.
+/// The service name that go-plugin uses in its health checks.
 const PLUGIN_SERVICE: &str = "plugin";
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// All four services; each ends when `ending` is cancelled, and the controller is what cancels it.
+/// Implements go-plugin's controller, broker, stdio and health services. Their streams end when the controller cancels
+/// `shutdown_token`.
 #[derive(Debug, Clone)]
 pub struct GoPluginServices {
     shutdown_token: CancellationToken,
 }
 
 impl GoPluginServices {
-    /// Services that live until `ending`.
+    /// Creates the services, which run until the token is canceled.
     #[must_use]
     pub fn new(shutdown_token: CancellationToken) -> Self {
         Self { shutdown_token }
     }
 
-    /// `first`, then nothing until the process ends.
+    /// Returns a stream that yields `first`, if given, and then stays open without items until shutdown.
     fn stream_until_shutdown<T: Send + 'static>(&self, first: Option<T>) -> ResponseStream<T> {
         let ending = self.shutdown_token.clone();
         let until_closed = futures::stream::once(async move {

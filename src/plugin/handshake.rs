@@ -1,5 +1,5 @@
-//! How Terraform and the provider process find each other: go-plugin's environment variables and the one line
-//! on standard output that answers them.
+//! The go-plugin handshake between Terraform and the provider process: environment variables, and one line in response
+//! on standard output.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-/// Which major version of Terraform's plugin protocol is spoken.
+/// The major version of Terraform's plugin protocol that the provider speaks.
 pub const PROTOCOL_VERSION: u32 = 6;
 
 /// Version of go-plugin's own handshake.
@@ -22,9 +22,9 @@ pub struct Handshake {
     pub listen: ListenConfig,
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
-    /// Whether the client understands a seventh field in the answer.
+    /// Whether the client requests gRPC multiplexing, and so expects a seventh field in the handshake line.
     requests_multiplexing: bool,
-    /// Whether the client offered protocol 6, as far as it said.
+    /// Whether the client offers protocol version 6. True if it lists no versions.
     pub offers_our_protocol: bool,
 }
 
@@ -32,7 +32,7 @@ pub struct Handshake {
 pub enum ListenConfig {
     /// A socket file in `directory` (default: the temporary directory), writable for `group` if one is given.
     Unix {
-        /// The folder that the socket is made in.
+        /// The directory in which the socket is created.
         directory: Option<PathBuf>,
         /// Name or number of the group that may connect.
         group: Option<String>,
@@ -46,20 +46,20 @@ pub enum ListenConfig {
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum HandshakeError {
-    /// Started by a person, not by Terraform.
+    /// The magic cookie is missing, so a person and not Terraform started the process.
     #[error(
         "This is a Terraform provider: Terraform (or OpenTofu) starts it by itself, and it does nothing on its own.\n\
          Name it under required_providers in your configuration and run `terraform init`.\n\
          Try --version, or --debug to run it under a debugger."
     )]
     NoCookie,
-    /// A port variable that is no port.
+    /// An environment variable for the port range is not a valid port number.
     #[error("{variable} must be a port number, but is {value:?}")]
     BadPort { variable: &'static str, value: String },
 }
 
 impl ListenConfig {
-    /// The default place to listen.
+    /// The default way to listen: a Unix socket where the system has them, and otherwise any TCP port.
     #[must_use]
     pub fn platform_default() -> Self {
         if cfg!(unix) {
@@ -74,7 +74,7 @@ impl ListenConfig {
 }
 
 impl Handshake {
-    /// Reads go-plugin's variables by way of `variable`.
+    /// Reads go-plugin's environment variables through the lookup function `variable`.
     ///
     /// `PLUGIN_LISTEN_NETWORK=tcp` is ours: it asks for TCP where a unix socket is the default.
     ///
@@ -114,10 +114,10 @@ impl Handshake {
         })
     }
 
-    /// The line (without its end) that tells Terraform where the provider listens.
+    /// Returns the handshake line, without its newline, that tells Terraform where the provider listens.
     ///
-    /// `certificate` is the server certificate in DER. A client that asks for multiplexing is told that there is
-    /// none: it then says so itself, where a missing answer would leave it guessing.
+    /// `certificate` is the server certificate in DER. A client that requests multiplexing gets an explicit `false`, so
+    /// that it can report the lack of support.
     #[must_use]
     pub fn response_line(&self, address: &Address, certificate: Option<&[u8]>) -> String {
         let certificate = certificate.map(|der| STANDARD_NO_PAD.encode(der)).unwrap_or_default();
@@ -132,7 +132,7 @@ impl Handshake {
 /// Where the provider listens, in go-plugin's terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
-    /// `unix` or `tcp`.
+    /// The kind of socket: `unix` or `tcp`.
     pub network: &'static str,
     /// The socket's path, or `host:port`.
     pub address: String,

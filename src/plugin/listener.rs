@@ -47,13 +47,13 @@ pub enum ListenError {
     Tcp {
         /// The ports that were tried.
         ports: RangeInclusive<u16>,
-        /// Why the last one failed.
+        /// The error from binding the last port.
         #[source]
         source: io::Error,
     },
 }
 
-/// A socket that listens. A unix socket's file goes away with it.
+/// The socket on which the provider listens for Terraform. A Unix socket's file is removed when this is dropped.
 #[derive(Debug)]
 pub struct Listener {
     socket: Socket,
@@ -239,7 +239,7 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
     })
 }
 
-/// A connection of either kind.
+/// A byte stream over a Unix socket or TCP, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 type BoxedStream = Box<dyn Stream>;

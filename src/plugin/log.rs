@@ -1,6 +1,6 @@
 //! Log lines for Terraform: one JSON object a line on standard error, in the form of HashiCorp's hclog.
 //!
-//! Only this crate's own events are written. Libraries below log what passes through them, and secrets do.
+//! Only this crate's own events are written. Libraries log the data that passes through them, which includes secrets.
 
 use std::fmt::Debug;
 use std::io::Write;
@@ -21,10 +21,11 @@ use super::text;
 use crate::ambient::clock;
 use crate::input::redact;
 
-/// Terraform reads lines of up to 64 KiB; one field may take this many bytes, and all of them twice as many.
+/// The size limit of one log field. All fields together may take twice as much, since Terraform reads lines of up to 64
+/// KiB.
 const MAX_FIELD_BYTES: usize = 24 * 1024;
 
-/// Writes log lines to standard error from now on, as far as the environment asks for them.
+/// Starts logging to standard error, at the level that the environment sets.
 ///
 /// `short_name` is the provider's, as in `TF_LOG_PROVIDER_<SHORT NAME>`. Without any variable nothing is written.
 pub fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
@@ -37,7 +38,7 @@ pub fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
     }
 }
 
-/// The level that the environment asks for: the provider's own variable, all providers', or Terraform's.
+/// Returns the log level from the first variable that is set: this provider's own, `TF_LOG_PROVIDER`, or `TF_LOG`.
 fn level_from_environment(short_name: &str, variable: impl Fn(&str) -> Option<String>) -> LevelFilter {
     let own = format!("TF_LOG_PROVIDER_{}", short_name.to_uppercase());
     [own.as_str(), "TF_LOG_PROVIDER", "TF_LOG"]
@@ -203,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    /// A writer that remembers.
+    /// A writer that collects its bytes in memory.
     #[derive(Clone, Default)]
     struct MemoryWriter(Arc<Mutex<Vec<u8>>>);
 

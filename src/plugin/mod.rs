@@ -1,10 +1,10 @@
-//! Terraform's plugin protocol. Knows nothing of etcd.
+//! Terraform's plugin protocol. This module knows nothing about etcd.
 //!
-//! Blocks see [`declare`], [`field`], [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]; everything else is the
-//! way from those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and [`go_plugin_services`]
-//! (what go-plugin expects), [`service`] (the RPCs), [`plan`] and [`remembered`] (what the framework owes to every
-//! block), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (what of a text may reach a terminal),
-//! [`verbatim`] (the user's data, which is never altered), [`log`].
+//! Blocks use [`declare`], [`field`], [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]. The
+//! other modules connect those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and
+//! [`go_plugin_services`] (what go-plugin expects), [`service`] (the RPCs), [`plan`] and [`remembered`] (behavior that
+//! all blocks share), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (sanitizing text
+//! for a terminal), [`verbatim`] (the user's data, which is never altered), and [`log`].
 
 pub mod block;
 pub mod codec;

@@ -10,7 +10,7 @@ pub enum Step {
     Index(i64),
 }
 
-/// The way from a block to one of its values, such as `servers["a1"].public_address`.
+/// The path from a block to one of its values, such as `servers["a1"].public_address`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Path(Vec<Step>);
 
@@ -28,13 +28,13 @@ impl Path {
         self.with_step(Step::Attribute(name.to_owned()))
     }
 
-    /// This path, into one element of a map.
+    /// Returns this path, extended by the key of a map element.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
         self.with_step(Step::Key(key.to_owned()))
     }
 
-    /// This path, into one element of a list.
+    /// Returns this path, extended by the index of a list element.
     #[must_use]
     pub fn index(&self, index: i64) -> Self {
         self.with_step(Step::Index(index))
@@ -47,15 +47,16 @@ impl Path {
         Self(steps)
     }
 
-    /// As far as every Terraform finds its place in the configuration: an attribute of the block, and perhaps an element of it. Of a longer path OpenTofu
-    /// and Terraform 1.11 take the last name alone, and show an attribute of the block that happens to have it, or none.
+    /// Truncates the path to what every Terraform version can locate in the configuration: an attribute of the block,
+    /// and perhaps one element of it. Of a longer path, OpenTofu and Terraform 1.11 use only the last name, and show an
+    /// unrelated attribute of that name, or none.
     #[must_use]
     pub fn truncated_for_terraform(&self) -> Self {
         let element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
         Self(self.0.iter().take(1 + usize::from(element)).cloned().collect())
     }
 
-    /// Whether a text has the name of the last attribute on it.
+    /// Whether `text` contains the name of the path's last attribute. True if the path has no attribute.
     pub fn is_named_in(&self, text: &str) -> bool {
         let mut names = self.0.iter().filter_map(|step| match step {
             Step::Attribute(name) => Some(name),

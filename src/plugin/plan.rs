@@ -1,4 +1,5 @@
-//! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan and state. Pure.
+//! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan
+//! and state. Pure.
 
 use super::codec::attributes_type;
 use super::diagnostics::{Diagnostic, Diagnostics};
@@ -6,10 +7,11 @@ use super::path::Path;
 use super::schema::{Attribute, AttributeKind, Presence, Schema, Type};
 use super::value::Value;
 
-/// The plan as far as the schema tells.
+/// Computes the planned state from the schema alone, before a block refines it.
 ///
-/// `proposed` is Terraform's merge of configuration and prior state. Defaults replace nulls of the configuration. If the result differs from `prior`,
-/// computed attributes become unknown, unless they keep their state. Without a difference the plan *is* the prior state.
+/// `proposed` is Terraform's merge of configuration and prior state. Defaults replace nulls of the configuration. If
+/// the result differs from `prior`, computed attributes become unknown, unless they keep their state. Without a
+/// difference the plan *is* the prior state.
 #[must_use]
 pub fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
     let mut planned = proposed;
@@ -125,7 +127,7 @@ fn for_each_nested(
     }
 }
 
-/// Whether `value` is what `config` asks for, wherever that asks for something.
+/// Whether `value` equals `config` wherever `config` is not null.
 fn matches_config(config: &Value, value: &Value) -> bool {
     match (config, value) {
         (Value::Null, _) => true,
@@ -183,7 +185,7 @@ pub fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
     }
 }
 
-/// The attributes whose change from `prior` to `planned` makes a new resource, by the schema's marks.
+/// Returns the paths of the `requires_replace` attributes that differ between `prior` and `planned`.
 #[must_use]
 pub fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
     let mut found = Vec::new();
@@ -260,12 +262,13 @@ fn any_attribute(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) ->
     })
 }
 
-/// Takes write-only values out, at any depth.
+/// Sets all write-only attributes to null, at any depth.
 pub fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value) {
     set_null_where(attributes, value, &|one, _| one.write_only);
 }
 
-/// A configuration that a state could come from: nothing that is computed only, nothing that a default says.
+/// Derives a configuration from a state. Omits attributes that are write-only, computed-only or deprecated, or that
+/// have their default value.
 #[must_use]
 pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
@@ -278,7 +281,7 @@ pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
     config
 }
 
-/// Makes null, at any depth, what `which` says of an attribute and its value.
+/// Sets to null, at any depth, each attribute for which the predicate `which` is true.
 fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attribute, &Value) -> bool) {
     let Value::Map(object) = value else { return };
     for one in attributes {
@@ -339,7 +342,7 @@ fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Pa
     }
 }
 
-/// Makes what is unknown null, and tells where it was. State has no unknowns.
+/// Replaces unknown values with null, since a state can't have them. Returns the paths of the replaced values.
 pub fn set_unknowns_to_null(value: &mut Value, path: &Path) -> Vec<Path> {
     match value {
         Value::Unknown => {

@@ -1,12 +1,13 @@
-//! Attributes that Terraform passes with the configuration and does not store. Pure.
+//! Remembered attributes: write-only attributes whose values the provider keeps in private state. Pure.
 //!
-//! A block that takes a whole other object would have all of it in its state, and every plan would show it. Such an attribute is write-only
-//! for Terraform: it is null in each plan and state. Between runs its value is in private state, which no plan shows. Before a block is
-//! called [`restore_values`] puts the value in its place, and afterwards [`extract_values`] takes it out again, so blocks see it as any other attribute.
-//! Terraform decides by what it sees whether there is something to change: a short computed text, the revision, changes with the value.
+//! A block that takes a whole other object would have all of it in its state, and every plan would show it. Such an
+//! attribute is write-only for Terraform: it is null in each plan and state. Between runs its value is in private
+//! state, which no plan shows. Before a block is called, [`restore_values`] puts the value back, and afterward
+//! [`extract_values`] removes it again, so blocks see it like any other attribute. Terraform needs a visible difference
+//! to plan a change, so a short computed text, the revision, changes with the value.
 //!
-//! State of an older version of the provider has the value itself. An upgrade of state has no private state, so [`carry_over_values`] puts the value
-//! into a sensitive attribute until the next refresh or change.
+//! A state of an older provider version has the value itself. A state upgrade has no private state, so
+//! [`carry_over_values`] puts the value into a sensitive attribute until the next refresh or change.
 
 use std::collections::BTreeMap;
 
@@ -21,21 +22,22 @@ use super::plan;
 use super::schema::{Attribute, AttributeKind, RememberedSpec, Schema, Type};
 use super::value::{Value, from_value};
 
-/// How private state begins that has remembered values; they end with the line, and the block's own follows.
+/// The prefix of a private state that has remembered values. The values fill the first line, and the block's own
+/// private state follows.
 const PRIVATE_STATE_PREFIX: &[u8] = b"remembered=";
 
 /// The values of remembered attributes by name, as private state has them.
 pub type SavedValues = BTreeMap<String, Json>;
 
-/// A state as its block is to see it.
+/// A state with its remembered values restored, as the block sees it.
 pub struct RestoredState {
-    /// With all values.
+    /// The state, including the values of remembered attributes.
     pub state: Value,
     /// The block's own part of the private state.
     pub block_private_state: Vec<u8>,
     /// The remembered values from the private state.
     pub saved_values: SavedValues,
-    /// An attribute whose value is nowhere.
+    /// The name of a remembered attribute whose value is neither in the state nor in private state, if there is one.
     pub missing_attribute: Option<&'static str>,
 }
 
@@ -50,13 +52,13 @@ fn attribute_type(one: &Attribute) -> Type {
     }
 }
 
-/// Whether a schema has such attributes.
 #[must_use]
 pub fn has_remembered_attributes(schema: &Schema) -> bool {
     remembered_attributes(schema).next().is_some()
 }
 
-/// Whether Terraform leaves the values out that the configuration has.
+/// Whether `value` has null for a remembered attribute that the configuration sets. That shows that this Terraform
+/// supports write-only attributes.
 #[must_use]
 pub fn terraform_omitted_values(schema: &Schema, config: &Value, value: &Value) -> bool {
     !value.is_null()
@@ -64,7 +66,8 @@ pub fn terraform_omitted_values(schema: &Schema, config: &Value, value: &Value) 
             .any(|(one, _)| !config.entry(one.name).is_null() && value.entry(one.name).is_null())
 }
 
-/// Puts the values into a state: from private state, or as they were carried over.
+/// Restores the remembered values into a state, from private state or from the attributes that carry them over a state
+/// upgrade.
 #[must_use]
 pub fn restore_values(schema: &Schema, mut state: Value, private: &[u8]) -> RestoredState {
     let (saved_values, block_private_state) = decode_private_state(private);
@@ -96,7 +99,7 @@ pub fn restore_values(schema: &Schema, mut state: Value, private: &[u8]) -> Rest
     }
 }
 
-/// Puts the values of the configuration into a plan that has none.
+/// Copies remembered attributes from the configuration into a plan in which they are null.
 pub fn fill_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
     if planned.is_null() {
         return;
@@ -113,7 +116,8 @@ pub fn fill_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
     }
 }
 
-/// Gives the prior state the incidental attributes of the plan, so that no block sees a change in them.
+/// Copies the nested attributes whose changes are ignored from the plan into the prior state, so that no block sees a
+/// change in them.
 pub fn copy_ignored_attributes(schema: &Schema, prior: &mut Value, planned: &Value) {
     for (one, next) in remembered_attributes(schema) {
         let mut value = prior.entry(one.name).clone();
@@ -136,7 +140,8 @@ fn without_ignored_attribute(value: &Value, next: RememberedSpec) -> Value {
     value
 }
 
-/// Sets the texts that represent the values: those of `before` where the value is the same.
+/// Sets the revision text of each remembered attribute. If a state in `before` has the same value, its revision is
+/// kept.
 pub fn update_revisions(schema: &Schema, value: &mut Value, before: &[&Value]) {
     if value.is_null() {
         return;
@@ -172,7 +177,8 @@ fn choose_revision_text(one: &Attribute, now: &Value, next: RememberedSpec, befo
     short
 }
 
-/// Such as `main, 3 servers, 4f2a91c0`: its name, how many entries its maps of objects have, and a digest of all of it.
+/// Formats a revision such as `main, 3 servers, 4f2a91c0`: the value's name, the number of entries in its maps of
+/// objects, and a digest of the whole value.
 fn format_revision_text(one: &Attribute, value: &Value, digits: usize) -> String {
     let title = one
         .remembered
@@ -198,7 +204,8 @@ fn format_revision_text(one: &Attribute, value: &Value, digits: usize) -> String
     parts.join(", ")
 }
 
-/// Fractions are texts: JSON's way of reading them loses the last digit. Rust writes them, since `serde_json` may end with another digit.
+/// Converts a value to JSON with fractions as strings, since parsing a JSON number may lose the last digit. Rust
+/// formats them, since `serde_json` may end with another digit.
 fn to_lossless_json(value: &Value) -> Json {
     fn floats_to_strings(json: Json) -> Json {
         match json {
@@ -214,7 +221,7 @@ fn to_lossless_json(value: &Value) -> Json {
     floats_to_strings(from_value(value).unwrap_or_default())
 }
 
-/// A newer version of the provider may know more attributes, which are null.
+/// Removes null attributes at any depth, so that a digest stays the same when a newer provider version adds attributes.
 fn without_nulls(json: Json) -> Json {
     match json {
         Json::Array(items) => items.into_iter().map(without_nulls).collect(),
@@ -227,7 +234,7 @@ fn without_nulls(json: Json) -> Json {
     }
 }
 
-/// Takes the values out of a plan or state; gives back what was taken.
+/// Sets the remembered attributes of a plan or state to null, and returns their values.
 pub fn extract_values(schema: &Schema, value: &mut Value) -> SavedValues {
     let mut saved = SavedValues::new();
     if value.is_null() {
@@ -243,7 +250,8 @@ pub fn extract_values(schema: &Schema, value: &mut Value) -> SavedValues {
     saved
 }
 
-/// Takes the values out of an older state into what carries them over.
+/// Moves the remembered values of an older state into their carry-over attributes, since a state upgrade has no private
+/// state.
 pub fn carry_over_values(schema: &Schema, state: &mut Value) {
     if state.is_null() {
         return;
@@ -256,7 +264,7 @@ pub fn carry_over_values(schema: &Schema, state: &mut Value) {
     }
 }
 
-/// A plan that changes nothing leaves what was carried over where it is.
+/// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
 pub fn keep_carry_over_if_unchanged(schema: &Schema, stored: &Value, planned: &mut Value) {
     let carries = |(_, next): &(&Attribute, RememberedSpec)| !stored.entry(next.carry_over_attribute).is_null();
     if remembered_attributes(schema).any(|one| carries(&one)) {
@@ -285,7 +293,7 @@ fn update_revisions_of_set_values(schema: &Schema, state: &mut Value) {
     }
 }
 
-/// Private state with these values and what is the block's own.
+/// Encodes the remembered values and the block's own private state into one private state.
 #[must_use]
 pub fn encode_private_state(saved: &SavedValues, own: &[u8]) -> Vec<u8> {
     if saved.is_empty() {
@@ -309,7 +317,7 @@ fn decode_private_state(private: &[u8]) -> (SavedValues, Vec<u8>) {
     (saved.unwrap_or_default(), own.to_vec())
 }
 
-/// All texts that represent the values of a state; none where it has none.
+/// Joins the revision texts of all remembered attributes of a state. `None` if it has no revision.
 #[must_use]
 pub fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
     let texts: Vec<&str> = remembered_attributes(schema)
@@ -318,14 +326,14 @@ pub fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join("\n"))
 }
 
-/// The values of a state alone.
+/// Returns an object with only the remembered attributes of a state.
 #[must_use]
 pub fn select_remembered_values(schema: &Schema, state: &Value) -> Value {
     let values = remembered_attributes(schema).map(|(one, _)| (one.name.to_owned(), state.entry(one.name).clone()));
     Value::Map(values.collect())
 }
 
-/// A state or configuration with these values where it has none.
+/// Fills the null remembered attributes of a state or configuration from `values`.
 #[must_use]
 pub fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Value) -> Value {
     for (one, _) in remembered_attributes(schema) {
@@ -336,7 +344,8 @@ pub fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Valu
     state
 }
 
-/// The path that Terraform sees in the place of one in a value that it doesn't.
+/// Maps a path inside a remembered attribute, which Terraform can't see, to the path of its revision. Other paths stay
+/// unchanged.
 #[must_use]
 pub fn path_visible_to_terraform(schema: &Schema, path: Path) -> Path {
     let Some(Step::Attribute(first)) = path.steps().first() else {

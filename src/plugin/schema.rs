@@ -11,14 +11,14 @@ pub enum Type {
     Bool,
     Number,
     String,
-    /// Any type, told with each value.
+    /// Any type. Each value is encoded together with its type.
     Dynamic,
     List(Box<Type>),
     Set(Box<Type>),
     Map(Box<Type>),
-    /// Named attributes, each of its type.
+    /// An object with named attributes, each with its own type.
     Object(BTreeMap<String, Type>),
-    /// Elements, each of its type.
+    /// A fixed sequence of elements, each with its own type.
     Tuple(Vec<Type>),
 }
 
@@ -37,21 +37,21 @@ pub enum AttributeKind {
 pub enum Presence {
     Required,
     Optional,
-    /// The configuration may, and else the provider does.
+    /// The configuration may set the attribute. If it does not, the provider computes it.
     OptionalComputed,
     Computed,
 }
 
-/// The computed attributes next to one that is remembered.
+/// The names of the attributes that support a remembered attribute, which is write-only and kept in private state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RememberedSpec {
-    /// The attribute in the value whose text begins the revision.
+    /// The nested attribute whose value begins the revision text.
     pub title_attribute: &'static str,
-    /// The text that represents the value in plans.
+    /// The computed attribute whose text represents the remembered value in plans.
     pub revision_attribute: &'static str,
     /// The attribute that holds an older provider's value until it moves to private state.
     pub carry_over_attribute: &'static str,
-    /// The attribute in the value that is remembered with it, but is no reason for a change.
+    /// The nested attribute that is remembered with the value, but whose changes cause no update.
     pub change_ignored_attribute: &'static str,
 }
 
@@ -63,30 +63,33 @@ pub type Validator = fn(&Value) -> Option<Diagnostic>;
 pub struct Attribute {
     pub name: &'static str,
     pub kind: AttributeKind,
-    /// Whether the user or the provider sets it.
+    /// Whether the user or the provider sets the attribute.
     pub presence: Presence,
-    /// Its description, in Markdown.
+    /// The attribute's description, in Markdown.
     pub description: &'static str,
     pub sensitive: bool,
-    /// Never in plan or state (Terraform 1.11 and later).
+    /// Whether the value is kept out of plan and state (Terraform 1.11 and later).
     pub write_only: bool,
-    /// It is write-only, and what a block needs of it between runs is kept in private state ([`super::remembered`]).
+    /// Set if the attribute is write-only, and the provider keeps its value in private state between runs
+    /// ([`super::remembered`]).
     pub remembered: Option<RememberedSpec>,
-    /// Why not to use it any more.
+    /// The deprecation message, if the attribute is deprecated.
     pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
     pub default: Option<Value>,
     pub requires_replace: bool,
-    /// A computed value stays as it is when others change.
+    /// Whether a computed value keeps its prior state in a plan, instead of becoming unknown when other attributes
+    /// change.
     pub use_state_for_unknown: bool,
-    /// Its computed value is the user's data, or is made of it. So it is not cleaned for a terminal ([`super::verbatim`]).
+    /// Whether the computed value is the user's data, or is derived from it, and so is not sanitized for a terminal
+    /// ([`super::verbatim`]).
     pub verbatim: bool,
-    /// Checks its value in a configuration.
+    /// The function that validates the attribute's configured value, if any.
     pub validator: Option<Validator>,
 }
 
 impl Attribute {
-    /// An optional attribute.
+    /// Creates an optional attribute.
     pub fn new(name: &'static str, kind: AttributeKind) -> Self {
         Self {
             name,
@@ -133,21 +136,21 @@ impl Attribute {
         Self::new(name, AttributeKind::SingleNested(attributes))
     }
 
-    /// The same, but the configuration must set it.
+    /// Marks the attribute as required in the configuration.
     #[must_use]
     pub fn required(mut self) -> Self {
         self.presence = Presence::Required;
         self
     }
 
-    /// The same, but set by the provider where the configuration does not.
+    /// Marks the attribute as optional, and computed by the provider if the configuration does not set it.
     #[must_use]
     pub fn optional_computed(mut self) -> Self {
         self.presence = Presence::OptionalComputed;
         self
     }
 
-    /// The same, but set by the provider.
+    /// Marks the attribute as set only by the provider.
     #[must_use]
     pub fn computed(mut self) -> Self {
         self.presence = Presence::Computed;
@@ -160,29 +163,29 @@ impl Attribute {
         self
     }
 
-    /// The same, hidden in Terraform's output.
+    /// Marks the attribute as sensitive, which hides it in Terraform's output.
     #[must_use]
     pub fn sensitive(mut self) -> Self {
         self.sensitive = true;
         self
     }
 
-    /// The same, never in plan or state.
+    /// Marks the attribute as write-only, which keeps it out of plan and state.
     #[must_use]
     pub fn write_only(mut self) -> Self {
         self.write_only = true;
         self
     }
 
-    /// The same, write-only and remembered in private state. The schema needs the two texts next to it, both computed. For a whole object at
-    /// the top of a block alone.
+    /// Marks the attribute as write-only, with its value kept in private state. The schema must also have the computed
+    /// revision and carry-over attributes. This works only for a top-level object of a block.
     #[must_use]
     pub fn remembered_in_private_state(mut self, next_to_it: RememberedSpec) -> Self {
         self.remembered = Some(next_to_it);
         self
     }
 
-    /// The same, with a default (which makes it computed as well, in Terraform's eyes).
+    /// Sets the attribute's default value. For Terraform, that also makes it computed.
     #[must_use]
     pub fn default(mut self, value: impl Into<Value>) -> Self {
         self.default = Some(value.into());
@@ -190,49 +193,49 @@ impl Attribute {
         self
     }
 
-    /// The same, but a change makes a new resource.
+    /// Makes a change of the attribute replace the resource.
     #[must_use]
     pub fn requires_replace(mut self) -> Self {
         self.requires_replace = true;
         self
     }
 
-    /// The same, but its computed value stays when other attributes change.
+    /// Makes the computed value keep its prior state in a plan when other attributes change.
     #[must_use]
     pub fn use_state_for_unknown(mut self) -> Self {
         self.use_state_for_unknown = true;
         self
     }
 
-    /// The same, but its computed value keeps every byte.
+    /// Exempts the computed value from sanitizing, so that it keeps every byte.
     #[must_use]
     pub fn verbatim(mut self) -> Self {
         self.verbatim = true;
         self
     }
 
-    /// The same, with a check of its value.
+    /// Sets the function that validates the attribute's configured value.
     #[must_use]
     pub fn check(mut self, check: Validator) -> Self {
         self.validator = Some(check);
         self
     }
 
-    /// The same, as an object with exactly these attributes.
+    /// Makes the attribute a nested object with exactly these attributes.
     #[must_use]
     pub fn nested(mut self, attributes: Vec<Attribute>) -> Self {
         self.kind = AttributeKind::SingleNested(attributes);
         self
     }
 
-    /// The same, with another type than its Rust type gives.
+    /// Overrides the Terraform type that the attribute's Rust type would give.
     #[must_use]
     pub fn with_type(mut self, r#type: Type) -> Self {
         self.kind = AttributeKind::Plain(r#type);
         self
     }
 
-    /// Another attribute under this one's name.
+    /// Replaces this attribute's whole schema with that of `other`, and keeps only the name.
     #[must_use]
     pub fn with_schema_of(self, other: Self) -> Self {
         Self {
@@ -244,14 +247,14 @@ impl Attribute {
 
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
-    /// Raised when older state needs an upgrade.
+    /// The schema version, which is raised when an older state needs an upgrade.
     pub version: i64,
-    /// Its description, in Markdown.
+    /// The block's description, in Markdown.
     pub description: &'static str,
     pub attributes: Vec<Attribute>,
 }
 
-/// Runs the checks of these attributes, and of those in them, on a configuration.
+/// Runs the validators of these attributes and of their nested attributes on a configuration.
 pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
     let mut found = Diagnostics::new();
     validate_object(attributes, config, &Path::root(), &mut found);

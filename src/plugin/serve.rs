@@ -1,4 +1,4 @@
-//! The life of the provider process: started by Terraform, or by a person with `--debug` or `--version`.
+//! The entry point of the provider process, which Terraform starts, or a person with `--debug` or `--version`.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -72,7 +72,8 @@ fn run(about: ProviderInfo, arguments: &Arguments, provider: impl Provider + 'st
     // A panic becomes a diagnostic where it is caught; on standard error it would only garble the log.
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        // Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. Unused stack takes no memory.
+        // Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. Unused stack
+        // takes no memory.
         .thread_stack_size(8 << 20)
         .worker_threads(4)
         .enable_all()
@@ -95,7 +96,7 @@ async fn serve_terraform(handshake: &Handshake, service: Service, ending: Cancel
     if !handshake.offers_our_protocol {
         tracing::warn!("this Terraform doesn't offer plugin protocol 6, the only one spoken here");
     }
-    // Asked before Terraform hears of this process, so it can't be gone yet.
+    // Read before Terraform learns of this process, so the parent can't have exited yet.
     let parent = parent_pid();
     let listener = Listener::bind(&handshake.listen).await?;
     let tls = handshake
@@ -142,14 +143,15 @@ async fn serve_until_shutdown(
         .context("serving Terraform")
 }
 
-/// Ctrl-C reaches the whole process group, but it is for Terraform: it calls StopProvider.
+/// Ignores Ctrl-C. The signal reaches the whole process group, but Terraform handles it and calls StopProvider.
 async fn ignore_interrupts() {
     while tokio::signal::ctrl_c().await.is_ok() {
         tracing::debug!("interrupted; Terraform says what that means");
     }
 }
 
-/// A Terraform that was killed says no farewell; without it this process would stay for ever.
+/// Cancels the shutdown token once the parent process has exited. A killed Terraform sends no shutdown request, so the
+/// provider would run forever.
 async fn shut_down_when_parent_exits(began_under: Option<u32>, ending: CancellationToken) {
     while parent_pid() == began_under {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -158,7 +160,7 @@ async fn shut_down_when_parent_exits(began_under: Option<u32>, ending: Cancellat
     ending.cancel();
 }
 
-/// The process that started this one, where the system tells when it is gone.
+/// The ID of the parent process, which changes when the parent exits. `None` on systems other than Unix.
 fn parent_pid() -> Option<u32> {
     #[cfg(unix)]
     return Some(std::os::unix::process::parent_id());
@@ -166,7 +168,7 @@ fn parent_pid() -> Option<u32> {
     None
 }
 
-/// The only writer to standard output.
+/// Prints a line to standard output and flushes it. No other code writes to standard output.
 fn print_line(line: &str) -> anyhow::Result<()> {
     let mut output = io::stdout().lock();
     writeln!(output, "{line}")

@@ -1,4 +1,4 @@
-//! One server for everything that Terraform talks to, from the first connection to the orderly end.
+//! The gRPC server for all services that Terraform calls, including its graceful shutdown.
 
 use std::io;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use super::proto::go_plugin::grpc_stdio_server::GrpcStdioServer;
 use super::proto::health::health_server::HealthServer;
 use super::proto::tfplugin6::provider_server::{Provider, ProviderServer};
 
-/// The largest message either way, in bytes: as much as Terraform itself allows.
+/// The size limit of a gRPC message in either direction. It equals Terraform's own limit.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
-/// How long requests that still run are waited for at the end. Terraform kills after 2 s.
+/// How long a shutdown waits for running requests. Terraform kills the process after 2 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Serves `provider` and go-plugin's own services until `ending` is cancelled, by the caller or by Terraform's

@@ -1,8 +1,9 @@
-//! Text on its way to Terraform, which writes it to the user's terminal as it is. Much of it was said by servers and by programs on them.
+//! Sanitizes text for Terraform, which writes it to the user's terminal unchanged. Much of it comes from servers and
+//! the programs on them.
 //!
-//! Everything leaves through here: diagnostics, the errors of functions, what actions say, the names of what was found, log lines, and computed
-//! attributes. A terminal that gets it shows text and does nothing else, and no line of it is taken for one of Terraform's own.
-//! The user's data is never cleaned: see [`super::verbatim`].
+//! All text passes through this module: diagnostics, the errors of functions, the progress of actions, the names of
+//! list results, log lines, and computed attributes. Sanitized text can't control a terminal, and none of its lines can
+//! be mistaken for Terraform's own output. The user's data is never sanitized: see [`super::verbatim`].
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,11 @@ use super::schema::{Attribute, AttributeKind, Presence};
 use super::value::Value;
 use crate::input::redact;
 
-/// The most characters of a single line: a summary, or an action's progress.
+/// The maximum number of characters in a single line, such as a summary or an action's progress.
 const MAX_LINE_CHARS: usize = 1000;
-/// The most bytes of a detail. A table of all pairs of seven servers has 6 kB.
+/// The size limit of a diagnostic's detail. A table of all pairs of seven servers has 6 kB.
 const MAX_DETAIL_BYTES: usize = 32 * 1024;
-/// Replaces characters that are not printable.
+/// The character that replaces unprintable ones.
 const REPLACEMENT_CHARACTER: char = '\u{fffd}';
 /// The prefixes of Terraform's own output lines.
 const TERRAFORM_OUTPUT_PREFIXES: [&str; 14] = [
@@ -36,7 +37,8 @@ const TERRAFORM_OUTPUT_PREFIXES: [&str; 14] = [
     "╵",
 ];
 
-/// One line: line breaks and tabs are spaces, and what is too long is cut, and says so.
+/// Sanitizes text into one printable line without private keys. Line breaks and tabs become spaces, and a long text is
+/// truncated with a note.
 #[must_use]
 pub fn sanitize_line(text: &str) -> String {
     let text = redact(text);
@@ -56,7 +58,8 @@ pub fn sanitize_line(text: &str) -> String {
     line
 }
 
-/// Cleans several lines. Indents those that look like Terraform's own, and truncates long text with a note.
+/// Sanitizes a text of several lines. Indents those that look like Terraform's own, and truncates long text with a
+/// note.
 #[must_use]
 pub fn sanitize_multiline(text: &str) -> String {
     let text = redact(text);
@@ -81,14 +84,14 @@ pub fn sanitize_multiline(text: &str) -> String {
     lines
 }
 
-/// The same text, of characters that are shown alone. Line breaks and tabs stay.
+/// Replaces the characters that a terminal would not simply display. Line breaks and tabs stay.
 #[must_use]
 pub fn replace_unprintable(text: &str) -> String {
     text.chars().map(to_printable).collect()
 }
 
-/// The character, if a terminal shows it and nothing else. Controls, escapes, what turns the direction of writing, and what has no width
-/// or no shape are not.
+/// Returns the character if a terminal simply displays it, and otherwise a replacement. Control characters, escapes,
+/// direction overrides and invisible characters are replaced.
 fn to_printable(character: char) -> char {
     match character {
         ' '..='~' | '\n' | '\t' => character,
@@ -98,16 +101,18 @@ fn to_printable(character: char) -> char {
     }
 }
 
-/// As the standard library knows it for `Debug`: no control, format, surrogate, private or unassigned character, and no separator.
+/// Whether a character is visible, by the standard library's rule for `Debug`: it is no control, format, surrogate,
+/// private-use or unassigned character, and no separator.
 fn is_visible_character(character: char) -> bool {
-    // It is asked about behind a letter, where a combining mark has its place.
+    // Test it after a letter, where a combining mark is valid.
     let mut pair = [b'a', 0, 0, 0, 0];
     let length = 1 + character.encode_utf8(&mut pair[1..]).len();
     let pair = std::str::from_utf8(&pair[..length]).unwrap_or_default();
     pair.escape_debug().nth(1) == Some(character)
 }
 
-/// An `id`, which Terraform writes behind what it does, as it is. Cleaning it again changes nothing, so that plan and state agree.
+/// Sanitizes a resource's `id`, which Terraform prints unescaped in its progress lines. The function is idempotent, so
+/// that plan and state agree.
 #[must_use]
 pub fn sanitize_id(text: &str) -> String {
     let cleaned = sanitize_line(text);
@@ -117,8 +122,8 @@ pub fn sanitize_id(text: &str) -> String {
     }
 }
 
-/// Cleans the computed values of a state, except for those that are `verbatim`. Terraform escapes the state that it shows, except for texts of
-/// several lines.
+/// Sanitizes the computed values of a state, except for those that are `verbatim`. Terraform escapes the state that it
+/// shows, except for texts of several lines.
 pub fn sanitize_computed(attributes: &[Attribute], state: &mut Value) {
     sanitize_object(attributes, state, false);
 }
@@ -171,7 +176,8 @@ fn sanitize_map_keys(entries: &mut BTreeMap<String, Value>) {
         .collect();
 }
 
-/// Terraform shows a text that is JSON as what it means, and the texts in it as they are. So escapes in it count too.
+/// Sanitizes a string value of the state. Terraform decodes a string that is JSON before it prints it, so escape
+/// sequences in JSON are checked too.
 pub(super) fn sanitize_state_string(text: &str) -> String {
     // A file from a server may have Windows' line ends, and is read again from the state.
     let cleaned = replace_unprintable(&text.replace("\r\n", "\n"));
@@ -184,7 +190,7 @@ pub(super) fn sanitize_state_string(text: &str) -> String {
     }
 }
 
-/// Whether all texts of it are single lines that a terminal shows and does not obey.
+/// Whether all strings and keys in the JSON are single lines of printable characters.
 fn json_is_printable(json: &Json) -> bool {
     let is_line = |text: &str| {
         text.chars()

@@ -1,6 +1,6 @@
 //! The mutual TLS between Terraform and the provider process.
 //!
-//! Each side makes a self-signed certificate per run and is told the other's beforehand, so trust means "exactly
+//! Each side makes a self-signed certificate per run and receives the other's beforehand, so trust means "exactly
 //! this certificate". Terraform's is a P-521 CA certificate, which an ordinary chain verifier refuses as an
 //! end entity; hence the verifier here, and aws-lc-rs, which knows the curve.
 
@@ -20,7 +20,7 @@ const SERVER_NAME: &str = "localhost";
 /// Why no TLS could be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// `PLUGIN_CLIENT_CERT` is not what it should be.
+    /// `PLUGIN_CLIENT_CERT` does not hold a certificate in PEM.
     #[error("PLUGIN_CLIENT_CERT holds no certificate in PEM")]
     ClientCertificate(#[source] rustls::pki_types::pem::Error),
     #[error("making this run's server certificate")]
@@ -75,7 +75,8 @@ fn generate_self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'sta
     ))
 }
 
-/// Accepts one certificate, whatever is in it, and only from who holds its key.
+/// A TLS verifier that accepts exactly one client certificate, whatever its contents, from a client that has its
+/// private key.
 #[derive(Debug)]
 struct PinnedClientVerifier {
     trusted_certificate: CertificateDer<'static>,

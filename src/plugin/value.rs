@@ -1,4 +1,4 @@
-//! Terraform's values, with null and unknown as they are, and their way into typed structures and back.
+//! Terraform values, including null and unknown, and their conversion to and from typed structures.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,21 +6,21 @@ use std::fmt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A number of Terraform's: whole, fractional, or too large for either.
+/// A Terraform number: an integer, a double, or decimal text if it fits neither.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Number {
     Int(i64),
     Float(f64),
-    /// Decimal digits that fit in neither.
+    /// The decimal text of a number that fits neither an `i64` nor an `f64`.
     Decimal(String),
 }
 
-/// A value of Terraform's. Its `Debug` shows the shape only: values may be secrets.
+/// A Terraform value. `Debug` shows only its shape, since values may be secrets.
 #[derive(Clone, Default, PartialEq)]
 pub enum Value {
     #[default]
     Null,
-    /// Known after apply.
+    /// A value that is known only after apply.
     Unknown,
     Bool(bool),
     Number(Number),
@@ -42,7 +42,7 @@ impl Value {
         }
     }
 
-    /// The value at the end of these names; null where the way ends before.
+    /// Follows the attribute `names` through nested maps. Returns null if one of them is missing.
     pub fn at_path(&self, names: &[&str]) -> &Value {
         names.iter().fold(self, |value, name| value.entry(name))
     }
@@ -58,12 +58,12 @@ impl Value {
         matches!(self, Value::Null)
     }
 
-    /// Whether it is unknown itself.
+    /// Whether the value itself is unknown. Unknown parts of a list or map don't count.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Value::Unknown)
     }
 
-    /// Whether nothing in it is unknown.
+    /// Whether neither the value nor any of its parts is unknown.
     pub fn is_wholly_known(&self) -> bool {
         match self {
             Value::Unknown => false,
@@ -73,7 +73,7 @@ impl Value {
         }
     }
 
-    /// The same with null in the place of everything that is not known yet.
+    /// Returns a copy with null in place of every unknown part.
     #[must_use]
     pub fn unknown_as_null(&self) -> Value {
         match self {
@@ -96,7 +96,7 @@ impl Value {
         }
     }
 
-    /// The truth value, if it is one.
+    /// Returns the boolean, if the value is one.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Value::Bool(truth) => Some(*truth),
@@ -104,7 +104,7 @@ impl Value {
         }
     }
 
-    /// The whole number, if it is one.
+    /// Returns the integer, if the value is one.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Value::Number(Number::Int(number)) => Some(*number),
@@ -176,7 +176,7 @@ impl From<i64> for Value {
     }
 }
 
-/// A measurement that is no number becomes null. Terraform would refuse all of the answer that it is in.
+/// A NaN or infinite number becomes null, since Terraform would reject the whole response that contains it.
 impl From<f64> for Value {
     fn from(number: f64) -> Self {
         if number.is_finite() {
@@ -205,15 +205,15 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// How unknown travels through serde: an object with this one key, which no Terraform name can be.
+/// The key of the JSON object that represents an unknown value in serde. No Terraform name can equal it.
 const UNKNOWN_MARKER_KEY: &str = "\u{0}unknown";
 
-/// Why a value does not have the form of a structure.
+/// Why a value can't be converted to or from a Rust structure.
 #[derive(Debug, thiserror::Error)]
 #[error("the value does not have the expected form: {0}")]
 pub struct ConversionError(#[from] serde_json::Error);
 
-/// Reads a structure from a value. It has no unknown parts.
+/// Deserializes a Rust structure from a value. The parts that the structure reads must be known.
 ///
 /// # Errors
 /// If the value does not have the structure's form.
@@ -221,7 +221,7 @@ pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, ConversionErr
     Ok(serde_json::from_value(to_json(value))?)
 }
 
-/// Makes a value of a structure.
+/// Serializes a Rust structure into a value.
 ///
 /// # Errors
 /// If the structure has something that Terraform has no value for, such as a map whose keys are no strings.

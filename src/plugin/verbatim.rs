@@ -1,5 +1,5 @@
-//! The user's data on its way to Terraform: values and names that the user stores, or that are made of them. It is never altered. A text that
-//! can't pass unchanged is withheld. [`super::text`] cleans all other text.
+//! Passes the user's data to Terraform unaltered: values and names that the user stores, or that are derived from them.
+//! A text that can't pass unchanged is withheld. [`super::text`] sanitizes all other text.
 
 use serde::de::IgnoredAny;
 use serde_json::Value as Json;
@@ -21,7 +21,7 @@ pub enum UnsafeTextError {
     ControlsTerminal,
 }
 
-/// The bytes as a string that Terraform keeps as it is, and can show safely.
+/// Returns the bytes as a string, if it is one that Terraform keeps as it is, and can show safely.
 ///
 /// # Errors
 /// [`UnsafeTextError`].
@@ -37,7 +37,8 @@ pub fn as_safe_text(bytes: &[u8]) -> Result<&str, UnsafeTextError> {
     }
 }
 
-/// Terraform prints a text of several lines as it is. It prints JSON decoded, also JSON within JSON.
+/// Whether the text has characters that control a terminal. Terraform prints a text of several lines unescaped, and
+/// decodes JSON first, even JSON within JSON.
 fn controls_terminal(text: &str) -> bool {
     let acts = |(at, character): (usize, char)| match character {
         // Before a line feed it overwrites nothing.
@@ -77,9 +78,10 @@ fn json_controls_terminal(json: &Json) -> bool {
     }
 }
 
-/// Withholds the flawed texts that a refresh, an import or a list has found, with a warning for each. The texts in `given` are the user's own, and stay.
+/// Withholds the unsafe strings that a refresh, an import or a list has read, with a warning for each. Strings that
+/// occur in `given` are the user's own, and stay.
 ///
-/// An argument becomes null, since Terraform may write it into a configuration. A computed attribute is cleaned.
+/// An argument becomes null, since Terraform may write it into a configuration. A computed attribute is sanitized.
 pub fn withhold_unsafe_strings(attributes: &[Attribute], found: &mut Value, user_values: &Value) -> Diagnostics {
     let mut withholding = UnsafeStringFilter {
         user_values,
@@ -151,7 +153,8 @@ impl UnsafeStringFilter<'_> {
             .filter(|_| !contains_string(self.user_values, found))
     }
 
-    /// Warns if the text does not pass. The warning does not quote it, since it may be a secret.
+    /// Returns whether the string may go into the state, and adds a warning if not. The warning does not quote the
+    /// string, since it may be a secret.
     fn allow_or_warn(&mut self, found: &str, path: &Path, is_computed: bool) -> bool {
         let Some(flaw) = self.unsafe_reason(found).filter(|_| !is_computed) else {
             return true;

@@ -1,4 +1,4 @@
-//! Schemas, paths and diagnostics as the protocol's messages.
+//! Encodes schemas, paths and diagnostics as the protocol's messages.
 
 use bytes::Bytes;
 
@@ -59,7 +59,7 @@ fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
     }
 }
 
-/// The message of a resource's identity; `None` where it has none.
+/// Encodes the identity schema of a resource. `None` if the resource has no identity attributes.
 #[must_use]
 pub fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
     let one = |one: &Attribute| pb::resource_identity_schema::IdentityAttribute {
@@ -120,15 +120,16 @@ pub fn encode_path(path: &Path) -> pb::AttributePath {
     }
 }
 
-/// The most diagnostics of one answer.
+/// The maximum number of diagnostics in one response.
 const MAX_DIAGNOSTICS: usize = 100;
 
-/// The messages of diagnostics, of text alone ([`super::text`]) and of bounded length.
+/// Encodes diagnostics for the protocol, with their text sanitized ([`super::text`]) and their number and length
+/// limited.
 #[must_use]
 pub fn encode_diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
     let mut all: Vec<Diagnostic> = diagnostics.into_iter().collect();
     if all.len() > MAX_DIAGNOSTICS {
-        // An error that is left out is one still: without any Terraform would go on.
+        // An omitted error must still count as an error, or Terraform would continue.
         let left: Vec<Diagnostic> = all.drain(MAX_DIAGNOSTICS - 1..).collect();
         let errors = left.iter().filter(|one| one.severity == Severity::Error).count();
         let summary = format!(
@@ -179,7 +180,7 @@ fn encode_diagnostic(one: Diagnostic) -> pb::Diagnostic {
     }
 }
 
-/// The code is added to the bounded text, so that no truncation removes it.
+/// Appends the diagnostic's code to its detail. The detail is truncated beforehand, so that the code is never cut off.
 fn append_code(detail: String, code: Option<&str>) -> String {
     match (detail.trim_end(), code) {
         (_, None) => detail,

@@ -1,14 +1,14 @@
-//! The file or the folder that a snapshot goes to.
+//! The file or the directory that a snapshot is saved to.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotDestination {
     File(String),
-    /// Into this folder, each under a name of its own.
+    /// A directory in which each snapshot gets its own file name.
     Directory(String),
 }
 
 impl SnapshotDestination {
-    /// The file or the folder.
+    /// The path of the file or the directory.
     pub fn path(&self) -> &str {
         let (Self::File(path) | Self::Directory(path)) = self;
         path

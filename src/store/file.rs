@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::destination::SnapshotDestination;
 use crate::host::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
 
-/// A file that is being written. Dropped before it is kept it goes away.
+/// A temporary file that is being written. It is deleted when dropped, unless it was persisted.
 pub struct DraftFile {
     path: PathBuf,
     /// Locked while open, so that a run reuses a killed run's file, but never one in use.
@@ -16,7 +16,7 @@ pub struct DraftFile {
 }
 
 impl DraftFile {
-    /// Begins a file in the folder of its place.
+    /// Creates a draft in the destination's directory, and removes the leftover of a killed run if needed.
     pub fn create_in_destination(place: &SnapshotDestination, cluster: &str) -> io::Result<Self> {
         let (folder, name) = match place {
             SnapshotDestination::File(path) => {
@@ -42,7 +42,7 @@ impl DraftFile {
         Err(is_written(&path))
     }
 
-    /// Begins a file in the folder for temporary files.
+    /// Creates a draft in the system's temporary directory.
     pub fn temporary() -> io::Result<Self> {
         let (file, path) = tempfile::Builder::new().prefix("etcd-snapshot-").tempfile()?.keep()?;
         Ok(Self {
@@ -52,7 +52,7 @@ impl DraftFile {
         })
     }
 
-    /// A temporary file that `convert` makes of another file, on a thread that may block.
+    /// Creates a temporary file that `convert` fills from the file `from`, on a thread that may block.
     pub async fn converted_from<E: From<io::Error> + Send + 'static>(
         from: &Path,
         convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
@@ -69,12 +69,12 @@ impl DraftFile {
         self.file.try_clone()
     }
 
-    /// Where it is meanwhile.
+    /// The draft's temporary path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Puts it in place, as durably as the disk can.
+    /// Renames the draft to its final path, and syncs the file and its directory to disk.
     pub fn persist(mut self, place: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, place)?;
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// In a folder that others can write to.
+    /// In a directory that other users can write to, a draft never reuses a file that they have planted.
     #[test]
     fn a_draft_never_writes_to_a_planted_file() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A place that keeps snapshots. Each kind is one file in `stores/`, and one line in `Stores::of`.
+//! Storage for snapshots. Each kind of store is one file in `stores/`, and one line in `Stores::for_path`.
 
 pub mod destination;
 pub mod file;
@@ -22,21 +22,22 @@ use crate::store::file::DraftFile;
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(15 * 60);
 
 pub struct SnapshotMetadata {
-    /// In bytes.
+    /// The file's size in bytes.
     pub size: u64,
-    /// Differs between two files of one path, even if their contents are equal.
+    /// Identifies one write of the file. It differs between two files at the same path, even if their contents are
+    /// equal.
     pub write_id: Option<TerraformObjectId>,
 }
 
-/// A snapshot in a folder.
+/// A snapshot that a listing of a directory found.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListedSnapshot {
     pub name: SnapshotName,
-    /// Its whole path.
+    /// The snapshot's full path.
     pub path: String,
-    /// In bytes.
+    /// The snapshot's size in bytes.
     pub size: u64,
-    /// Whether it is in a folder below.
+    /// Whether the snapshot is in a subdirectory of the listed directory.
     is_in_subdirectory: bool,
 }
 
@@ -44,56 +45,60 @@ pub struct ListedSnapshot {
 pub struct PruneResult {
     /// The paths of the snapshots that were deleted.
     pub deleted_paths: Vec<String>,
-    /// How many stay since they are from before the cluster was founded empty.
+    /// The number of snapshots that were kept because they predate the cluster's bootstrap without data.
     pub kept_from_earlier_cluster: usize,
 }
 
-/// Paths are whole, as users write them.
+/// A storage backend for snapshots, such as the local disk or an S3 bucket. Its methods take full paths, as users write
+/// them.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Whether its files are on this machine. Other stores get an upload, which may be encrypted.
+    /// Whether the store's files are on the machine that runs Terraform. Other stores get an upload, which may be
+    /// encrypted.
     fn is_local(&self) -> bool;
 
     /// Whether the provider's configuration is known as far as this store needs it.
     fn is_configured(&self) -> bool;
 
-    /// Tells a user why a path is invalid, if it is.
+    /// Returns a message that explains why `path` is invalid for this store. `None` if it is valid.
     fn path_error(&self, path: &str) -> Option<String>;
 
-    /// Whether a path can only name a folder.
+    /// Whether a path can only name a directory.
     fn is_directory_path(&self, path: &str) -> bool;
 
-    /// Begins the local file that [`Self::put`] takes.
+    /// Creates the temporary local file that [`Self::put`] stores once it is complete.
     fn create_draft(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
 
-    /// The file appears whole or not at all. Returns [`SnapshotMetadata::write_id`].
+    /// Stores the draft at the path `file`, atomically. Returns its [`SnapshotMetadata::write_id`].
     async fn put(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>>;
 
-    /// `None` if it is not there.
+    /// Returns the size and the write ID of a file. `None` if the file does not exist.
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>>;
 
-    /// A temporary copy, unless the file is on this machine.
+    /// Downloads a file into a temporary copy. Returns `None` if the file is already local.
     async fn download_if_remote(&self, file: &str) -> io::Result<Option<DraftFile>>;
 
-    /// Paths from that folder, with their sizes in bytes.
+    /// Lists the files in a directory, as paths relative to it with their sizes in bytes.
     async fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;
 
-    /// Succeeds also if it is gone already.
+    /// Deletes a file. Succeeds if the file does not exist.
     async fn delete(&self, file: &str) -> io::Result<()>;
 
-    /// Protects the last snapshot of a resource from the retention of others, or no longer.
+    /// Sets whether a snapshot is protected from pruning. That keeps a resource's last snapshot safe from the retention
+    /// of other resources.
     async fn set_protected(&self, file: &str, protected: bool) -> io::Result<()>;
 
     async fn is_protected(&self, file: &str) -> io::Result<bool>;
 }
 
-/// The path of a file in a folder.
+/// Joins a directory path and a file name with one slash.
 pub fn join(folder: &str, name: &str) -> String {
     format!("{}/{name}", folder.strip_suffix('/').unwrap_or(folder))
 }
 
 impl dyn Store {
-    /// The snapshots of a cluster, the oldest first. One with a future date is left out: it would be the newest for ever.
+    /// Lists a cluster's snapshots in a directory, the oldest first. Omits those with a future date, which would be the
+    /// newest forever.
     pub async fn list_snapshots(
         &self,
         folder: &str,
@@ -114,7 +119,8 @@ impl dyn Store {
         Ok(listed)
     }
 
-    /// Deletes old snapshots of a cluster in the folder itself, but never `own`. Those from before `since` are of an earlier cluster, and stay.
+    /// Deletes the cluster's snapshots that exceed `retention`, but never `own` or those in subdirectories. Snapshots
+    /// from before `since` belong to an earlier cluster, and stay.
     pub async fn prune(
         &self,
         place: &SnapshotDestination,

@@ -1,4 +1,4 @@
-//! The store of each path, from the provider's `s3` and `age_identity`.
+//! Selects the store for a path, and fetches snapshots with the provider's `s3` and `age_identity`.
 
 mod bucket;
 mod disk;
@@ -16,26 +16,27 @@ use crate::host::Secret;
 use crate::store::Store;
 use crate::store::s3::{Location, Settings};
 
-/// The stores that the provider reaches. The default has no settings, and serves to check paths.
+/// The snapshot stores that the provider can reach. The default has no settings, and serves only to validate paths.
 #[derive(Clone, Default)]
 pub struct Stores {
-    /// `None` while the configuration is not known.
+    /// The S3 settings. `None` while the provider's configuration is not known.
     s3: Option<Settings>,
     age_identity: Option<Secret>,
     age_identity_is_known: bool,
     stop: CancellationToken,
 }
 
-/// A snapshot on this machine that is whole and not encrypted.
+/// A local snapshot file that is verified and not encrypted.
 pub struct FetchedSnapshot {
-    /// It may be a temporary file, which is deleted with this value.
+    /// The snapshot's local path. It may be a temporary file, which is deleted when this value is dropped.
     pub file: PathBuf,
     pub snapshot_info: SnapshotInfo,
     _temporary_file: Option<DraftFile>,
 }
 
 impl Stores {
-    /// `s3` is `None`, and `knows_identity` false, while the provider's configuration is not known that far.
+    /// Creates the stores from the provider's configuration. `s3` is `None`, and `age_identity_is_known` is false,
+    /// while those settings are unknown.
     pub fn new(
         s3: Option<Settings>,
         age_identity: Option<Secret>,
@@ -57,7 +58,7 @@ impl Stores {
         store.is_configured() && (self.age_identity_is_known || !may_be_encrypted)
     }
 
-    /// The store of a file or folder.
+    /// Returns the store for a file or directory: a bucket for a URL, and otherwise the local disk.
     pub fn for_path(&self, path: &str) -> Box<dyn Store> {
         match Location::is_url(path) {
             true => Box::new(Bucket {

@@ -2,7 +2,7 @@
 //!
 //!     cargo test --features acceptance --test acceptance
 //!
-//! Each test brings up a lab of its own, so that they run side by side and leave nothing.
+//! Each test starts a lab of its own, so that they run side by side and leave nothing.
 
 mod bootstrap;
 mod changes;

@@ -4,7 +4,7 @@ use std::fs;
 
 const PROVIDER_NAME: &str = env!("CARGO_PKG_NAME");
 
-/// The most memory that the provider which this Terraform runs has had so far, in MB.
+/// The peak memory so far, in MB, of the provider that the Terraform process with this ID runs.
 pub(crate) fn provider_memory_mb(terraform: u32) -> f64 {
     let threads = fs::read_dir(format!("/proc/{terraform}/task"))
         .into_iter()

@@ -1,5 +1,5 @@
-//! How long `terraform plan` takes for a fresh configuration of many unreachable servers, and how much memory the provider
-//! takes for it. See `tests/benches/README.md`.
+//! How long `terraform plan` takes for a fresh configuration of many unreachable servers, and how much memory the
+//! provider takes for it. See `tests/benches/README.md`.
 //!
 //!     cargo bench --bench plan
 
@@ -45,9 +45,9 @@ struct Arguments {
 /// The configuration that is planned.
 #[derive(Clone, Copy)]
 enum ConfigShape {
-    /// As many resources of Terraform's own: what a plan costs without any provider of ours.
+    /// One `terraform_data` resource for each server, which shows what a plan costs without this provider.
     TerraformDataOnly,
-    /// Servers alone.
+    /// Only `etcd_server` resources.
     ServersOnly,
     /// Servers, clusters of five of them, and their members.
     ClustersOfFive,

@@ -1,5 +1,6 @@
-//! How long the provider takes from its start to the answered schema, as Terraform asks for it (handshake line, mutual TLS with a
-//! P-521 certificate, `GetProviderSchema`), and how much memory it has taken by then. See `tests/benches/README.md`.
+//! How long the provider takes from its start to the schema response, as Terraform requests it (handshake line, mutual
+//! TLS with a P-521 certificate, `GetProviderSchema`), and how much memory it has taken by then. See
+//! `tests/benches/README.md`.
 //!
 //!     cargo bench --bench start
 
@@ -25,7 +26,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
 const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
-/// go-plugin's sign that Terraform is the one who starts it.
+/// The environment variable and value by which go-plugin shows a provider that Terraform has started it.
 const MAGIC_COOKIE: (&str, &str) = (
     "TF_PLUGIN_MAGIC_COOKIE",
     "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2",
@@ -63,9 +64,9 @@ async fn measure() -> Result<()> {
     client.measure_start(&arguments.provider).await?;
     let (mut times, mut most_memory) = (Vec::new(), 0.0_f64);
     for _ in 0..arguments.rounds {
-        let seen = client.measure_start(&arguments.provider).await?;
-        times.push(seen.duration.as_secs_f64() * 1000.0);
-        most_memory = most_memory.max(seen.memory_mb);
+        let observed = client.measure_start(&arguments.provider).await?;
+        times.push(observed.duration.as_secs_f64() * 1000.0);
+        most_memory = most_memory.max(observed.memory_mb);
     }
     times.sort_by(f64::total_cmp);
     let (least, median, most) = (times[0], times[times.len() / 2], times[times.len() - 1]);
@@ -115,7 +116,7 @@ impl Client {
         })
     }
 
-    /// Starts the provider, asks for its schema, and ends it.
+    /// Starts the provider, requests its schema, and kills it. Returns the time and the memory that it took.
     async fn measure_start(&self, provider: &str) -> Result<StartCost> {
         let directory = tempfile::tempdir()?;
         let begun = Instant::now();

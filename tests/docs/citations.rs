@@ -8,9 +8,9 @@ use super::{files_with_suffix, read, repository_root};
 /// Each file's text on one line, without the escapes and comment marks that could interrupt a citation.
 fn flattened_sources() -> Vec<(PathBuf, String)> {
     let mut paths = vec![repository_root().join("install")];
-    for folder in ["src", "examples", "tests/acceptance"] {
+    for dir in ["src", "examples", "tests/acceptance"] {
         for ending in [".rs", ".sh", ".md", ".tf", ".yml"] {
-            paths.extend(files_with_suffix(folder, ending));
+            paths.extend(files_with_suffix(dir, ending));
         }
     }
     let flat = |path: PathBuf| {
@@ -23,7 +23,7 @@ fn flattened_sources() -> Vec<(PathBuf, String)> {
     paths.into_iter().map(flat).collect()
 }
 
-/// A citation leaves out the number of a step.
+/// Whether the page has this heading. A leading step number is ignored, since citations leave it out.
 fn has_heading(page: &str, heading: &str) -> bool {
     let mut headings = page.lines().filter_map(|line| line.strip_prefix("##"));
     headings.any(|line| line.trim_start_matches(|c: char| !c.is_alphabetic()) == heading)
@@ -76,7 +76,7 @@ fn cited_paths_exist() {
     assert!(count > 20 && missing.is_empty(), "of {count} paths: {missing:#?}");
 }
 
-/// Most of those tests are in slices, so they would miss a renamed heading for days.
+/// Most acceptance tests that follow a page run only in slices, so they would miss a renamed heading for days.
 #[test]
 fn the_sections_that_acceptance_tests_follow_exist() {
     let (mut count, mut missing) = (0, Vec::new());

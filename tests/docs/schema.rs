@@ -1,4 +1,5 @@
-//! The section "Schema" of each page. If it differs from the schema, `DOCS_UPDATE=1 cargo test --test docs` writes it again.
+//! The section "Schema" of each page. If it differs from the schema, `DOCS_UPDATE=1 cargo test --test docs` writes it
+//! again.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,8 @@ fn section(attribute: &Attribute) -> &'static str {
     }
 }
 
-/// Where an object is described that several blocks take whole: the resource's page, and the object's path on it.
+/// For an object that several blocks take whole: the resource page that describes it, and the object's path on that
+/// page. `None` for other attributes, and on that page itself.
 fn documenting_page(page: &str, attribute: &Attribute) -> Option<(&'static str, &'static str)> {
     let (home, path) = match attribute.name {
         "cluster" if page.contains("k3s") => ("resources/k3s_cluster.md", ""),
@@ -98,7 +100,8 @@ fn assert_described_at(home: &str, path: &str, attributes: &[Attribute]) {
     }
 }
 
-/// Lists the attributes of the schema, without the content of objects that have their [`documenting_page`] on another page.
+/// Lists the attributes of the schema, without the content of objects that are described on another page
+/// ([`documenting_page`]).
 fn list_schema_attributes(page: &str, path: &str, attributes: &[Attribute], listing: &mut AttributeListing) {
     for attribute in attributes {
         let entry = (section(attribute).to_owned(), label(attribute));
@@ -135,7 +138,7 @@ fn list_documented_attributes(page: &str) -> AttributeListing {
     listing
 }
 
-fn differences(wanted: &AttributeListing, documented: &AttributeListing) -> Vec<String> {
+fn differences(desired: &AttributeListing, documented: &AttributeListing) -> Vec<String> {
     let flat = |listing: &AttributeListing| {
         let entries = listing.iter().flat_map(|(path, attributes)| {
             attributes
@@ -144,16 +147,17 @@ fn differences(wanted: &AttributeListing, documented: &AttributeListing) -> Vec<
         });
         entries.collect::<Vec<_>>()
     };
-    let (wanted, documented) = (flat(wanted), flat(documented));
-    let missing = wanted.iter().filter(|entry| !documented.contains(entry));
-    let extra = documented.iter().filter(|entry| !wanted.contains(entry));
+    let (desired, documented) = (flat(desired), flat(documented));
+    let missing = desired.iter().filter(|entry| !documented.contains(entry));
+    let extra = documented.iter().filter(|entry| !desired.contains(entry));
     let missing = missing.map(|entry| format!("the page lacks   {entry}"));
     missing
         .chain(extra.map(|entry| format!("the schema lacks {entry}")))
         .collect()
 }
 
-/// The lists of one object, then those of the objects in it. Pages say more than descriptions, so the texts of `old` stay.
+/// Renders the attribute lists of one object, and then those of its nested objects. Pages say more than the schema's
+/// descriptions, so the texts in `old` are kept.
 fn render(page: &str, path: &[&str], attributes: &[Attribute], old: &str) -> String {
     let anchor = |path: &[&str]| format!("nestedatt--{}", path.join("--"));
     let mut text = match path {
@@ -201,7 +205,7 @@ fn with_regenerated_schema(page: &str, text: &str, attributes: &[Attribute]) -> 
     format!("{before}\n## Schema\n{}{after}", render(page, &[], attributes, old))
 }
 
-/// The most names in a field. The elements of a collection begin their own fields.
+/// The greatest number of names in the path of a field. The elements of a collection start their own paths.
 fn max_nesting_depth(attributes: &[Attribute], around: usize) -> usize {
     let each = attributes.iter().map(|one| match &one.kind {
         AttributeKind::Plain(_) => 0,

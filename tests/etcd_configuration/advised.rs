@@ -21,7 +21,7 @@ fn option_in(line: &str) -> Option<(String, String)> {
     Some((found[0].to_owned(), found[2].to_owned()))
 }
 
-/// Options on neighbouring lines are one `config`.
+/// Collects the advised etcd options from the files at or below `path`. Options on neighboring lines are one `config`.
 fn collect_advised_configs(path: &Path, found: &mut BTreeSet<Config>) {
     for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
         collect_advised_configs(&entry.path(), found);
@@ -39,13 +39,13 @@ fn collect_advised_configs(path: &Path, found: &mut BTreeSet<Config>) {
     );
 }
 
-/// The log of a member that has come to serve.
+/// Starts a member with the options `extra`, waits until it serves, and returns its log.
 fn start_and_read_log(version: &Version, binaries: &Path, extra: &Config) -> String {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [peer, client] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let config = MemberConfig {
         name: "a1".into(),
-        data_dir: folder.path().join("data"),
+        data_dir: dir.path().join("data"),
         initial_cluster: format!("a1={peer}"),
         listen_peer_urls: vec![peer.clone()],
         listen_client_urls: vec![client.clone()],
@@ -62,8 +62,8 @@ fn start_and_read_log(version: &Version, binaries: &Path, extra: &Config) -> Str
     };
     let (text, file, log) = (
         render(&config, version).unwrap(),
-        folder.path().join("yaml"),
-        folder.path().join("log"),
+        dir.path().join("yaml"),
+        dir.path().join("log"),
     );
     assert_eq!(
         extra_options(&text, version),
@@ -76,13 +76,13 @@ fn start_and_read_log(version: &Version, binaries: &Path, extra: &Config) -> Str
         Instant::now() + Duration::from_secs(120),
     );
     loop {
-        let said = std::fs::read_to_string(&log).unwrap();
-        if said.contains("serving client traffic") {
-            return said;
+        let output = std::fs::read_to_string(&log).unwrap();
+        if output.contains("serving client traffic") {
+            return output;
         }
         assert!(
             member.0.try_wait().unwrap().is_none() && Instant::now() < deadline,
-            "{version} with {extra:?}: {said}"
+            "{version} with {extra:?}: {output}"
         );
         std::thread::sleep(Duration::from_millis(50));
     }

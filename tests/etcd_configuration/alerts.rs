@@ -11,7 +11,7 @@ use super::{ChildGuard, free_port, installed_etcd_versions};
 
 type Metrics = BTreeMap<String, f64>;
 
-/// Two members, of which the first is asked.
+/// A cluster of two real members. Requests go to the first one.
 struct Cluster<'a> {
     binaries: &'a Path,
     url: String,
@@ -19,7 +19,7 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    fn start(binaries: &'a Path, folder: &Path) -> Self {
+    fn start(binaries: &'a Path, dir: &Path) -> Self {
         let urls = [(); 4].map(|()| format!("http://127.0.0.1:{}", free_port()));
         let members = ["a", "b"].into_iter().enumerate().map(|(index, name)| {
             let (peer, client) = (&urls[index], &urls[index + 2]);
@@ -33,7 +33,7 @@ impl<'a> Cluster<'a> {
             .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--listen-client-urls", client, "--advertise-client-urls", client])
             .arg("--data-dir")
-            .arg(folder.join(name));
+            .arg(dir.join(name));
             ChildGuard(etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
         });
         let cluster = Self {
@@ -64,8 +64,8 @@ impl<'a> Cluster<'a> {
     fn set_alarm(&self, action: &str, alarm: &str) {
         let status: Value = serde_json::from_str(&self.curl("/v3/maintenance/status", &["-d", "{}"])).unwrap();
         let request = json!({ "action": action, "alarm": alarm, "memberID": status["header"]["member_id"] });
-        let answer = self.curl("/v3/maintenance/alarm", &["-d", &request.to_string()]);
-        assert!(answer.contains(alarm), "{answer}");
+        let response = self.curl("/v3/maintenance/alarm", &["-d", &request.to_string()]);
+        assert!(response.contains(alarm), "{response}");
     }
 
     fn metrics(&self) -> Metrics {
@@ -122,8 +122,8 @@ fn refused_and_stuck_writes_fire_an_alert_in_every_version() {
         return;
     }
     for (version, binaries) in installed_etcd_versions() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster::start(&binaries, folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::start(&binaries, dir.path());
         let mut tests = vec![cluster.promtool_test_of_writes(None)];
         for alarm in ["NOSPACE", "CORRUPT"] {
             cluster.set_alarm("ACTIVATE", alarm);
@@ -133,14 +133,14 @@ fn refused_and_stuck_writes_fire_an_alert_in_every_version() {
         cluster.members.pop();
         tests.push(cluster.promtool_test_of_writes(Some("EtcdWritesStuck")));
         let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring/etcd.rules.yml");
-        let file = folder.path().join("test.yml");
+        let file = dir.path().join("test.yml");
         std::fs::write(&file, json!({ "rule_files": [rules], "tests": tests }).to_string()).unwrap();
         let ran = Command::new(&promtool)
             .args(["test", "rules"])
             .arg(file)
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.success(), "etcd {version}: {said}");
+        let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success(), "etcd {version}: {output}");
     }
 }

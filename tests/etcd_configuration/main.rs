@@ -1,7 +1,7 @@
 //! Real etcd of every minor version that is at hand, started from the files that are rendered for it.
 //!
-//! The binaries are looked for in `$ETCD_BINARIES` or `~/.cache/terraform-provider-etcd/etcd`, in folders named after
-//! their versions. Versions that aren't there are not tried.
+//! The binaries are looked for in `$ETCD_BINARIES` or `~/.cache/terraform-provider-etcd/etcd`, in directories named
+//! after their versions. Versions that aren't there are not tried.
 
 mod advised;
 mod alerts;
@@ -22,9 +22,9 @@ use terraform_provider_etcd::etcd::version::Version;
 use time::OffsetDateTime;
 
 fn installed_etcd_versions() -> Vec<(Version, PathBuf)> {
-    let folder = std::env::var_os("ETCD_BINARIES").map_or_else(|| etcd_lab::cache_dir().join("etcd"), PathBuf::from);
+    let dir = std::env::var_os("ETCD_BINARIES").map_or_else(|| etcd_lab::cache_dir().join("etcd"), PathBuf::from);
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
         let version = Version::parse(&entry.file_name().to_string_lossy());
         if let Ok(version) = version
             && entry.path().join("etcd").is_file()
@@ -51,8 +51,8 @@ fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn write_leaf(folder: &Path, name: &str, leaf: &LeafCertificate) -> (PathBuf, PathBuf) {
-    let paths = (folder.join(format!("{name}.crt")), folder.join(format!("{name}.key")));
+fn write_leaf(dir: &Path, name: &str, leaf: &LeafCertificate) -> (PathBuf, PathBuf) {
+    let paths = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
     std::fs::write(&paths.0, &leaf.cert_pem).unwrap();
     std::fs::write(&paths.1, leaf.key_pem.expose()).unwrap();
     paths
@@ -70,13 +70,13 @@ fn start_etcd(binaries: &Path, config: &Path, log: &Path) -> ChildGuard {
     ChildGuard(child)
 }
 
-fn etcdctl(binaries: &Path, folder: &Path, port: u16, args: &[&str]) -> Result<String, String> {
-    etcdctl_as("operator", binaries, folder, port, args)
+fn etcdctl(binaries: &Path, dir: &Path, port: u16, args: &[&str]) -> Result<String, String> {
+    etcdctl_as("operator", binaries, dir, port, args)
 }
 
-/// Whether a member lets a peer in that shows this certificate.
-fn accepts_peer_certificate(folder: &Path, certificate: &str, port: u16) -> bool {
-    let file = |ending: &str| folder.join(format!("{certificate}.{ending}"));
+/// Whether the member at `port` accepts a peer that presents this certificate.
+fn accepts_peer_certificate(dir: &Path, certificate: &str, port: u16) -> bool {
+    let file = |ending: &str| dir.join(format!("{certificate}.{ending}"));
     let asked = Command::new("curl")
         .args([
             "-sk",
@@ -98,13 +98,13 @@ fn accepts_peer_certificate(folder: &Path, certificate: &str, port: u16) -> bool
     asked.stdout == b"200"
 }
 
-fn etcdctl_as(user: &str, binaries: &Path, folder: &Path, port: u16, args: &[&str]) -> Result<String, String> {
+fn etcdctl_as(user: &str, binaries: &Path, dir: &Path, port: u16, args: &[&str]) -> Result<String, String> {
     let output = Command::new(binaries.join("etcdctl"))
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints=https://localhost:{port}"))
-        .arg(format!("--cacert={}", folder.join("client-ca.crt").display()))
-        .arg(format!("--cert={}", folder.join(format!("{user}.crt")).display()))
-        .arg(format!("--key={}", folder.join(format!("{user}.key")).display()))
+        .arg(format!("--cacert={}", dir.join("client-ca.crt").display()))
+        .arg(format!("--cert={}", dir.join(format!("{user}.crt")).display()))
+        .arg(format!("--key={}", dir.join(format!("{user}.key")).display()))
         .arg("--command-timeout=2s")
         .args(args)
         .output()
@@ -116,17 +116,17 @@ fn etcdctl_as(user: &str, binaries: &Path, folder: &Path, port: u16, args: &[&st
     }
 }
 
-fn wait_until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: &mut ChildGuard) {
+fn wait_until_healthy(binaries: &Path, dir: &Path, port: u16, log: &Path, member: &mut ChildGuard) {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
-        let answer = etcdctl(binaries, folder, port, &["endpoint", "health"]);
-        if answer.is_ok() {
+        let response = etcdctl(binaries, dir, port, &["endpoint", "health"]);
+        if response.is_ok() {
             return;
         }
         let ended = member.0.try_wait().unwrap();
         if ended.is_some() || Instant::now() > deadline {
             let log = std::fs::read_to_string(log).unwrap_or_default();
-            panic!("{answer:?} {ended:?}\n{log}");
+            panic!("{response:?} {ended:?}\n{log}");
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -258,17 +258,17 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
             members.contains(&format!("started, no, {}", topology.peer_url(&server.name).unwrap())),
             "{members}"
         );
-        let said = std::fs::read_to_string(&log).unwrap();
+        let output = std::fs::read_to_string(&log).unwrap();
         assert!(
-            said.contains("\"level\":\"debug\""),
-            "the log is JSON at the level that was asked for: {said}"
+            output.contains("\"level\":\"debug\""),
+            "the log is JSON at the level that was asked for: {output}"
         );
     }
 }
 
 /// etcd's output for a configuration file. The port is invalid, so etcd exits before it does anything.
-fn etcd_output_for_config(binaries: &Path, folder: &Path, options: &str) -> String {
-    let file = folder.join("asked.yaml");
+fn etcd_output_for_config(binaries: &Path, dir: &Path, options: &str) -> String {
+    let file = dir.join("asked.yaml");
     std::fs::write(&file, format!("{options}listen-peer-urls: \"::\"\n")).unwrap();
     let output = Command::new(binaries.join("etcd"))
         .arg("--config-file")
@@ -279,15 +279,16 @@ fn etcd_output_for_config(binaries: &Path, folder: &Path, options: &str) -> Stri
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The Go type that etcd reads the option into; `None` if it ignores the option. A value of a wrong type makes etcd name the right one.
-fn go_type_of_option(binaries: &Path, folder: &Path, section: &str, option: &EtcdOption) -> Option<String> {
+/// The Go type that etcd reads the option into; `None` if it ignores the option. A value of a wrong type makes etcd
+/// name the right one.
+fn go_type_of_option(binaries: &Path, dir: &Path, section: &str, option: &EtcdOption) -> Option<String> {
     let wrong = if option.kind == OptionKind::Section {
         "text"
     } else {
         "{}"
     };
-    let said = etcd_output_for_config(binaries, folder, &format!("{section}{}: {wrong}\n", option.key));
-    let (_, found) = said.split_once("cannot unmarshal")?;
+    let output = etcd_output_for_config(binaries, dir, &format!("{section}{}: {wrong}\n", option.key));
+    let (_, found) = output.split_once("cannot unmarshal")?;
     let (_, found) = found.split_once(&format!("{} of type ", option.key))?;
     let end = found.find(['"', ' ', '\n']).unwrap_or(found.len());
     Some(found[..end].trim_end_matches('.').to_owned())
@@ -301,16 +302,16 @@ fn is_flag(binaries: &Path, key: &str) -> bool {
     !String::from_utf8_lossy(&output.stderr).contains("flag provided but not defined")
 }
 
-/// Every option of the table, asked of every etcd that is at hand.
+/// Compares every option of the provider's option table with every installed etcd version.
 #[test]
 fn etcd_has_the_options_of_the_table() {
     std::thread::scope(|scope| {
         for (version, binaries) in installed_etcd_versions() {
             scope.spawn(move || {
-                let folder = tempfile::tempdir().unwrap();
+                let dir = tempfile::tempdir().unwrap();
                 let wrong: Vec<String> = OPTIONS
                     .iter()
-                    .filter_map(|option| table_mismatch(&version, &binaries, folder.path(), option))
+                    .filter_map(|option| table_mismatch(&version, &binaries, dir.path(), option))
                     .collect();
                 assert!(wrong.is_empty(), "etcd {version}:\n{}", wrong.join("\n"));
             });
@@ -318,14 +319,14 @@ fn etcd_has_the_options_of_the_table() {
     });
 }
 
-/// How the table is wrong about an option.
-fn table_mismatch(version: &Version, binaries: &Path, folder: &Path, option: &EtcdOption) -> Option<String> {
+/// Describes how the option table differs from this etcd for one option. `None` if they agree.
+fn table_mismatch(version: &Version, binaries: &Path, dir: &Path, option: &EtcdOption) -> Option<String> {
     let (key, expected) = (option.key, option.exists_in_minor(version.minor()));
-    let in_file = go_type_of_option(binaries, folder, "", option);
+    let in_file = go_type_of_option(binaries, dir, "", option);
     if option.reservation.is_some() {
         let there = in_file.is_some()
             || is_flag(binaries, key)
-            || go_type_of_option(binaries, folder, "peer-transport-security:\n  ", option).is_some();
+            || go_type_of_option(binaries, dir, "peer-transport-security:\n  ", option).is_some();
         return (there != expected).then(|| format!("{key}: there {there}, expected {expected}"));
     }
     let fits = |found: &str| match option.kind {
@@ -348,14 +349,14 @@ fn table_mismatch(version: &Version, binaries: &Path, folder: &Path, option: &Et
 fn alerts_are_about_metrics_that_there_are() {
     let rules = include_str!("../../examples/monitoring/etcd.rules.yml");
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-    let wanted: std::collections::BTreeSet<&str> = words
+    let desired: std::collections::BTreeSet<&str> = words
         .filter(|word| word.starts_with("etcd_") && word.len() > 20)
         // The provider writes these.
         .filter(|word| !word.starts_with("etcd_certificate_") && !word.starts_with("etcd_snapshot_"))
         .collect();
-    assert!(wanted.len() > 5, "{wanted:?}");
+    assert!(desired.len() > 5, "{desired:?}");
     for (version, binaries) in installed_etcd_versions() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let ports: Vec<u16> = (0..4).map(|_| free_port()).collect();
         let url = |index: usize| format!("http://127.0.0.1:{}", ports[index]);
         let cluster = format!("a={},b={}", url(0), url(1));
@@ -375,7 +376,7 @@ fn alerts_are_about_metrics_that_there_are() {
                     &url(index + 2),
                 ])
                 .arg("--data-dir")
-                .arg(folder.path().join(name))
+                .arg(dir.path().join(name))
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
                 .spawn();
@@ -389,7 +390,7 @@ fn alerts_are_about_metrics_that_there_are() {
                 .output()
                 .unwrap();
             let page = String::from_utf8_lossy(&page.stdout).into_owned();
-            let missing: Vec<&&str> = wanted.iter().filter(|metric| !page.contains(**metric)).collect();
+            let missing: Vec<&&str> = desired.iter().filter(|metric| !page.contains(**metric)).collect();
             if missing.is_empty() {
                 break;
             }

@@ -1,5 +1,5 @@
-//! The readers of bytes that others send. None may panic, or take time or memory without bound. Each function is a target of `cargo fuzz`
-//! (`fuzz_targets/`), and runs for some seconds in `cargo test` (`tests/fuzz.rs`).
+//! The readers of bytes that others send. None may panic, or take time or memory without bound. Each function is a
+//! target of `cargo fuzz` (`fuzz_targets/`), and runs for some seconds in `cargo test` (`tests/fuzz.rs`).
 
 use std::io::Write as _;
 use std::path::Path;
@@ -18,10 +18,10 @@ use terraform_provider_etcd::plugin::proto::tfplugin6::DynamicValue;
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::provider;
 
-/// A function that reads bytes of others.
+/// A fuzz target: a function that parses untrusted bytes.
 pub(crate) type Target = fn(&[u8]);
 
-/// All targets by name. Each has a folder in `seeds/`.
+/// All targets by name. Each has a directory in `seeds/`.
 pub(crate) const TARGETS: &[(&str, Target)] = &[
     ("certificate", certificate),
     ("framing", framing),
@@ -32,7 +32,7 @@ pub(crate) const TARGETS: &[(&str, Target)] = &[
     ("yaml", yaml),
 ];
 
-/// The types of everything that Terraform sends, and one that says its own type.
+/// The types of all resources that Terraform sends, and the dynamic type.
 static RESOURCE_TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
     let provider = provider::provider();
     let blocks = provider.resources().iter();
@@ -40,7 +40,8 @@ static RESOURCE_TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
     types.chain([Type::Dynamic]).collect()
 });
 
-/// Terraform's values, as msgpack and as JSON. A decoded value can be encoded, and is the same then.
+/// Fuzzes the decoding of Terraform's values from msgpack and JSON. A decoded value must encode and decode to the same
+/// value.
 pub(crate) fn msgpack(data: &[u8]) {
     for r#type in RESOURCE_TYPES.iter() {
         let (data, none) = (data.to_vec().into(), Bytes::new());
@@ -63,7 +64,7 @@ pub(crate) fn msgpack(data: &[u8]) {
     }
 }
 
-/// A snapshot of etcd: a file of bbolt's.
+/// Fuzzes the readers of etcd snapshots, which are bbolt files.
 pub(crate) fn snapshot(data: &[u8]) {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(data).expect("written");
@@ -75,7 +76,7 @@ fn parse_snapshot_file(path: &Path) {
     let _ = snapshot::read_metadata(path);
 }
 
-/// Lines of known_hosts files, host keys as they are on the wire, and keys to log in with.
+/// Fuzzes the parsers of known_hosts lines, host keys in wire format, and login keys.
 pub(crate) fn known_hosts(data: &[u8]) {
     let _ = HostKey::from_blob(data);
     let text = String::from_utf8_lossy(data);
@@ -88,7 +89,7 @@ pub(crate) fn known_hosts(data: &[u8]) {
     let _ = (Identity::from_public_key(&text), Identity::from_private_key(&text));
 }
 
-/// A member's metrics.
+/// Fuzzes the parser of a member's metrics.
 pub(crate) fn metrics(data: &[u8]) {
     let metrics = Metrics::parse(&String::from_utf8_lossy(data));
     let _ = (
@@ -99,12 +100,12 @@ pub(crate) fn metrics(data: &[u8]) {
     let _ = metrics.fsync_stats(Some(&metrics));
 }
 
-/// A configuration file of etcd or k3s.
+/// Fuzzes the parser of etcd's and k3s' configuration files.
 pub(crate) fn yaml(data: &[u8]) {
     let _ = yaml::parse_options(&String::from_utf8_lossy(data));
 }
 
-/// Certificates, keys and serial numbers.
+/// Fuzzes the parsers of certificates, keys and serial numbers.
 pub(crate) fn certificate(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let _ = (
@@ -118,7 +119,8 @@ pub(crate) fn certificate(data: &[u8]) {
     }
 }
 
-/// A script's output, in pieces whose length the first byte says.
+/// Fuzzes the parser of a script's framed output. The first byte gives the length of the pieces in which the rest
+/// arrives.
 pub(crate) fn framing(data: &[u8]) {
     let Some((length, data)) = data.split_first() else {
         return;

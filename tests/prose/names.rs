@@ -2,14 +2,14 @@
 
 use super::{AVOIDED, collect_files, repository_root};
 
-/// Sentences may have these. In a name, a term of the glossary says more.
+/// Terms that sentences may have, but names may not. In a name, a term of the glossary is clearer.
 const AVOIDED_IN_NAMES: &[&str] = &["alike", "course", "former", "going on", "silence", "talk", "wish"];
-/// These are too vague as the complete name of a type.
+/// Names that are too vague as the complete name of a type.
 const VAGUE_TYPE_NAMES: &[&str] = &["Kept", "Refusal", "Whole", "Word"];
-/// The run counts of acceptance tests are recorded by name.
+/// The directories whose names are not checked. The run counts of acceptance tests are recorded by name.
 const EXEMPT_DIRS: &[&str] = &["tests/acceptance", "tests/fuzz/target"];
 
-/// `NoRoom` and `NO_ROOM` both give " no room ".
+/// Splits a name into lowercase parts with spaces around them: `NoRoom` and `NO_ROOM` both give " no room ".
 fn to_spaced_lowercase(name: &str) -> String {
     let mut text = String::from(" ");
     let mut after_lowercase = false;
@@ -52,7 +52,7 @@ fn names_have_no_avoided_terms() {
     sources.retain(|source| {
         !EXEMPT_DIRS
             .iter()
-            .any(|folder| source.starts_with(repository_root().join(folder)))
+            .any(|dir| source.starts_with(repository_root().join(dir)))
     });
     let mut wrong = Vec::new();
     for source in sources {

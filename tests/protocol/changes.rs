@@ -1,4 +1,4 @@
-//! Plan and apply.
+//! Tests of the plan and apply calls.
 
 use std::time::Duration;
 
@@ -45,9 +45,9 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
             Value::object([("a1", Value::object([("address", "192.0.2.1".into())]))]),
         ),
     ]);
-    let answer = plan(&mut client, &Value::Null, &config).await;
-    assert_eq!(answer.diagnostics, []);
-    let planned = decode_resource(answer.planned_state.as_ref());
+    let response = plan(&mut client, &Value::Null, &config).await;
+    assert_eq!(response.diagnostics, []);
+    let planned = decode_resource(response.planned_state.as_ref());
     assert_eq!(
         planned,
         resource_value([
@@ -80,7 +80,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
             ("revision", Value::Unknown),
         ])
     );
-    assert_eq!(answer.planned_private, "xp");
+    assert_eq!(response.planned_private, "xp");
     let applied = apply(&mut client, &Value::Null, &planned, &config).await;
     assert_eq!(applied.diagnostics, []);
     let state = decode_resource(applied.new_state.as_ref());
@@ -100,9 +100,9 @@ async fn without_a_difference_the_plan_is_the_state() {
     let mut client = fake_provider_client().await;
     let config = resource_value([("name", "one".into())]);
     let state = decode_resource(create(&mut client, &config).await.new_state.as_ref());
-    let answer = plan(&mut client, &state, &config).await;
-    assert_eq!(decode_resource(answer.planned_state.as_ref()), state);
-    assert_eq!(answer.requires_replace, []);
+    let response = plan(&mut client, &state, &config).await;
+    assert_eq!(decode_resource(response.planned_state.as_ref()), state);
+    assert_eq!(response.requires_replace, []);
 }
 
 #[tokio::test]
@@ -115,11 +115,11 @@ async fn an_update_keeps_stable_values_and_marks_the_rest_unknown() {
             .as_ref(),
     );
     let config = resource_value([("name", "one".into()), ("size", 5.into())]);
-    let answer = plan(&mut client, &state, &config).await;
-    let planned = decode_resource(answer.planned_state.as_ref());
+    let response = plan(&mut client, &state, &config).await;
+    let planned = decode_resource(response.planned_state.as_ref());
     assert_eq!(planned.entry("id"), state.entry("id"));
     assert!(planned.entry("revision").is_unknown());
-    assert_eq!(answer.requires_replace, []);
+    assert_eq!(response.requires_replace, []);
     let applied = apply(&mut client, &state, &planned, &config).await;
     assert_eq!(decode_resource(applied.new_state.as_ref()).entry("size"), &5.into());
 }
@@ -135,11 +135,11 @@ async fn a_cause_of_replacement_is_named_at_any_depth() {
         ("servers", servers("192.0.2.2")),
         ("note", "replace me".into()),
     ]);
-    let answer = plan(&mut client, &state, &changed).await;
-    let paths: Vec<String> = answer.requires_replace.iter().map(path_text).collect();
+    let response = plan(&mut client, &state, &changed).await;
+    let paths: Vec<String> = response.requires_replace.iter().map(path_text).collect();
     assert_eq!(paths, [".name", ".servers[\"a1\"].address", ".note"]);
     assert_eq!(
-        decode_resource(answer.planned_state.as_ref()).entry("revision"),
+        decode_resource(response.planned_state.as_ref()).entry("revision"),
         &1.into(),
         "the block's own plan stands"
     );
@@ -148,29 +148,29 @@ async fn a_cause_of_replacement_is_named_at_any_depth() {
 #[tokio::test]
 async fn partial_state_survives_a_failure() {
     let mut client = fake_provider_client().await;
-    let answer = create(&mut client, &resource_value([("name", "half".into())])).await;
-    assert_eq!(summaries(&answer.diagnostics), ["Only half made"]);
+    let response = create(&mut client, &resource_value([("name", "half".into())])).await;
+    assert_eq!(summaries(&response.diagnostics), ["Only half made"]);
     assert_eq!(
-        answer.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
+        response.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
         Some(".name")
     );
-    let state = decode_resource(answer.new_state.as_ref());
+    let state = decode_resource(response.new_state.as_ref());
     assert_eq!(state.entry("id"), &"half-made".into());
     assert!(state.entry("revision").is_null(), "no unknowns in state");
-    assert_eq!(answer.private, "half");
+    assert_eq!(response.private, "half");
 }
 
 #[tokio::test]
 async fn a_panic_is_an_error_that_names_the_block() {
     let mut client = fake_provider_client().await;
-    let answer = create(&mut client, &resource_value([("name", "panic".into())])).await;
+    let response = create(&mut client, &resource_value([("name", "panic".into())])).await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_thing: internal error in the provider"]
     );
-    assert!(answer.diagnostics[0].detail.contains("cannot be made"));
+    assert!(response.diagnostics[0].detail.contains("cannot be made"));
     assert_eq!(
-        decode_resource(answer.new_state.as_ref()).entry("name"),
+        decode_resource(response.new_state.as_ref()).entry("name"),
         &"panic".into(),
         "it may be there, so it is kept"
     );
@@ -179,9 +179,9 @@ async fn a_panic_is_an_error_that_names_the_block() {
         config: Some(config),
         ..Default::default()
     };
-    let answer = client.configure_provider(request).await.unwrap().into_inner();
+    let response = client.configure_provider(request).await.unwrap().into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["provider: internal error in the provider"]
     );
 }
@@ -193,15 +193,15 @@ fn endpoint_type() -> Type {
 #[tokio::test]
 async fn values_left_unknown_are_reported_as_a_bug() {
     let mut client = fake_provider_client().await;
-    let answer = create(&mut client, &resource_value([("name", "forgetful".into())])).await;
+    let response = create(&mut client, &resource_value([("name", "forgetful".into())])).await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_thing: values are still unknown after apply"]
     );
     assert!(
-        answer.diagnostics[0].detail.contains("id, revision"),
+        response.diagnostics[0].detail.contains("id, revision"),
         "{}",
-        answer.diagnostics[0].detail
+        response.diagnostics[0].detail
     );
 }
 
@@ -225,9 +225,9 @@ async fn a_delete_that_fails_keeps_the_state() {
         let planned = client.plan_resource_change(request).await.unwrap().into_inner();
         assert_eq!(summaries(&planned.diagnostics), ["It will be gone"]);
         assert!(decode_resource(planned.planned_state.as_ref()).is_null());
-        let answer = apply(&mut client, &state, &Value::Null, &Value::Null).await;
-        assert_eq!(decode_resource(answer.new_state.as_ref()).is_null(), !remains);
-        assert_eq!(answer.diagnostics.is_empty(), !remains);
+        let response = apply(&mut client, &state, &Value::Null, &Value::Null).await;
+        assert_eq!(decode_resource(response.new_state.as_ref()).is_null(), !remains);
+        assert_eq!(response.diagnostics.is_empty(), !remains);
     }
 }
 
@@ -240,9 +240,9 @@ async fn stop_reaches_a_running_create() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!running.is_finished());
     client.stop_provider(stop_provider::Request {}).await.unwrap();
-    let answer = tokio::time::timeout(Duration::from_secs(5), running)
+    let response = tokio::time::timeout(Duration::from_secs(5), running)
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(decode_resource(answer.new_state.as_ref()).entry("id"), &"id-1".into());
+    assert_eq!(decode_resource(response.new_state.as_ref()).entry("id"), &"id-1".into());
 }

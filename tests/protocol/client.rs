@@ -1,4 +1,4 @@
-//! A client of the real service, with the made-up provider behind it, and how its tests write values.
+//! A client of the real gRPC service with the fake provider behind it, and helpers that encode the tests' values.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) async fn fake_provider_client() -> Client {
 pub(crate) async fn client_for(provider: impl Provider + 'static) -> Client {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let service = Service::new(Arc::new(provider));
-    // The listener goes on listening: a stream of connections that ends would end the server.
+    // The listener keeps listening: a stream of connections that ends would end the server.
     let connections = tokio_stream::once(Ok(theirs)).chain(tokio_stream::pending());
     tokio::spawn(server::run(service, connections, CancellationToken::new()));
     let mut ours = Some(ours);
@@ -53,7 +53,7 @@ pub(crate) fn decode_resource(message: Option<&pb::DynamicValue>) -> Value {
     decode(message.expect("a value"), &fake_resource_type()).unwrap()
 }
 
-/// A whole object, with null for the missing attributes.
+/// A complete value of the fake resource with these attributes, and null for the others.
 pub(crate) fn resource_value<const N: usize>(attributes: [(&str, Value); N]) -> Value {
     decode_resource(encode_resource(&Value::object(attributes)).as_ref())
 }

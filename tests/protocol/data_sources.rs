@@ -57,25 +57,25 @@ async fn a_data_sources_configuration_is_validated() {
         type_name: DATA_SOURCE_TYPE_NAME.into(),
         config: config(""),
     };
-    let answer = client
+    let response = client
         .validate_data_resource_config(request)
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["Count of what?"]);
-    let at = answer.diagnostics[0].attribute.as_ref().map(path_text);
+    assert_eq!(summaries(&response.diagnostics), ["Count of what?"]);
+    let at = response.diagnostics[0].attribute.as_ref().map(path_text);
     assert_eq!(at.as_deref(), Some(".of"));
     let request = validate_data_resource_config::Request {
         type_name: "things_nothing".into(),
         ..Default::default()
     };
-    let answer = client
+    let response = client
         .validate_data_resource_config(request)
         .await
         .unwrap()
         .into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["Unknown data source type \"things_nothing\""]
     );
 }
@@ -83,23 +83,23 @@ async fn a_data_sources_configuration_is_validated() {
 #[tokio::test]
 async fn a_data_source_is_read_with_defaults_and_warnings() {
     let mut client = fake_provider_client().await;
-    let answer = read(&mut client, "few").await;
-    assert_eq!(summaries(&answer.diagnostics), ["Few"]);
-    let state = decode(&answer.state.unwrap(), &count_type()).unwrap();
+    let response = read(&mut client, "few").await;
+    assert_eq!(summaries(&response.diagnostics), ["Few"]);
+    let state = decode(&response.state.unwrap(), &count_type()).unwrap();
     assert_eq!((state.entry("count"), state.entry("at_least")), (&7.into(), &1.into()));
 }
 
 #[tokio::test]
 async fn a_data_sources_bugs_are_errors_that_name_it() {
     let mut client = fake_provider_client().await;
-    let answer = read(&mut client, "panic").await;
+    let response = read(&mut client, "panic").await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_count: internal error in the provider"]
     );
-    let answer = read(&mut client, "stars").await;
+    let response = read(&mut client, "stars").await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_count: the result has unknown values"]
     );
 }
@@ -110,9 +110,9 @@ async fn stop_reaches_a_running_read() {
     let mut other = client.clone();
     let running = tokio::spawn(async move { read(&mut other, "slow").await });
     client.stop_provider(stop_provider::Request {}).await.unwrap();
-    let answer = tokio::time::timeout(Duration::from_secs(5), running)
+    let response = tokio::time::timeout(Duration::from_secs(5), running)
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(answer.diagnostics, []);
+    assert_eq!(response.diagnostics, []);
 }

@@ -62,8 +62,8 @@ async fn configured_client(private_key: Value) -> Client {
         config: encode_config(&provider().schema(), [("ssh", ssh)]),
         ..Default::default()
     };
-    let answer = client.configure_provider(request).await.unwrap().into_inner();
-    assert_eq!(answer.diagnostics, []);
+    let response = client.configure_provider(request).await.unwrap().into_inner();
+    assert_eq!(response.diagnostics, []);
     client
 }
 
@@ -117,19 +117,19 @@ fn decode_status(response: &read_data_source::Response) -> Value {
 #[tokio::test]
 async fn calls_to_servers_are_deferred_until_the_provider_is_configured() {
     let mut client = configured_client(Value::Unknown).await;
-    let answer = read_status(&mut client, DEFERRAL_CAPABILITIES).await;
-    assert_eq!(answer.diagnostics, []);
-    let state = decode_status(&answer);
-    assert_eq!(answer.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
+    let response = read_status(&mut client, DEFERRAL_CAPABILITIES).await;
+    assert_eq!(response.diagnostics, []);
+    let state = decode_status(&response);
+    assert_eq!(response.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
     assert!(state.entry("healthy").is_unknown() && state.entry("members").is_unknown());
     assert_eq!(state.entry("cluster").entry("name").as_str(), Some("main"));
-    let answer = open_tunnel(&mut client, DEFERRAL_CAPABILITIES).await;
-    assert_eq!(answer.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
-    assert_eq!((answer.diagnostics, answer.result), (Vec::new(), None));
-    let answer = import_cluster(&mut client, DEFERRAL_CAPABILITIES).await;
-    assert_eq!(answer.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
+    let response = open_tunnel(&mut client, DEFERRAL_CAPABILITIES).await;
+    assert_eq!(response.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
+    assert_eq!((response.diagnostics, response.result), (Vec::new(), None));
+    let response = import_cluster(&mut client, DEFERRAL_CAPABILITIES).await;
+    assert_eq!(response.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
     assert_eq!(
-        (answer.diagnostics, answer.imported_resources),
+        (response.diagnostics, response.imported_resources),
         (Vec::new(), Vec::new())
     );
 }
@@ -137,10 +137,10 @@ async fn calls_to_servers_are_deferred_until_the_provider_is_configured() {
 #[tokio::test]
 async fn a_terraform_without_deferrals_gets_a_response_at_once() {
     let mut client = configured_client(Value::Unknown).await;
-    let answer = read_status(&mut client, None).await;
-    assert_eq!(answer.deferred, None);
-    assert!(decode_status(&answer).entry("healthy").is_null(), "nothing was asked");
-    let state = decode_status(&answer);
+    let response = read_status(&mut client, None).await;
+    assert_eq!(response.deferred, None);
+    assert!(decode_status(&response).entry("healthy").is_null(), "nothing was asked");
+    let state = decode_status(&response);
     let problems = state.entry("problems").as_list().unwrap_or_default();
     let problems: Vec<&str> = problems.iter().filter_map(Value::as_str).collect();
     assert!(
@@ -149,18 +149,18 @@ async fn a_terraform_without_deferrals_gets_a_response_at_once() {
             .any(|one| one.contains("configuration is not known yet")),
         "{problems:?}"
     );
-    let answer = open_tunnel(&mut client, None).await;
-    assert_eq!(answer.deferred, None);
+    let response = open_tunnel(&mut client, None).await;
+    assert_eq!(response.deferred, None);
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         [
             "The tunnel reaches no healthy member yet",
             "The tunnel is open to every local user"
         ]
     );
-    let answer = import_cluster(&mut client, None).await;
-    assert_eq!((answer.deferred, answer.imported_resources), (None, Vec::new()));
-    let detail = &answer.diagnostics[0].detail;
+    let response = import_cluster(&mut client, None).await;
+    assert_eq!((response.deferred, response.imported_resources), (None, Vec::new()));
+    let detail = &response.diagnostics[0].detail;
     assert!(detail.contains("configuration is not known yet"), "{detail}");
 }
 
@@ -188,9 +188,9 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
         current_state: state,
         ..Default::default()
     };
-    let answer = client.read_resource(request).await.unwrap().into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["The plan did not check any server"]);
-    let state = decode(&answer.new_state.unwrap(), &attributes_type(&schema.attributes)).unwrap();
+    let response = client.read_resource(request).await.unwrap().into_inner();
+    assert_eq!(summaries(&response.diagnostics), ["The plan did not check any server"]);
+    let state = decode(&response.new_state.unwrap(), &attributes_type(&schema.attributes)).unwrap();
     assert_eq!(state.entry("name").as_str(), Some("main"));
 }
 
@@ -219,6 +219,6 @@ async fn nothing_is_deferred_without_a_reason() {
         client_capabilities: DEFERRAL_CAPABILITIES,
         ..Default::default()
     };
-    let answer = client.plan_resource_change(request).await.unwrap().into_inner();
-    assert_eq!((answer.deferred, answer.diagnostics), (None, Vec::new()));
+    let response = client.plan_resource_change(request).await.unwrap().into_inner();
+    assert_eq!((response.deferred, response.diagnostics), (None, Vec::new()));
 }

@@ -1,4 +1,4 @@
-//! No text in any attribute makes a block fail inside itself, and every duration has bounds that its error names.
+//! No text in any attribute causes an internal error in a block, and every duration has bounds that its error names.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -69,7 +69,7 @@ pub(crate) fn blocks() -> Vec<Block> {
     all
 }
 
-/// The way to every text that a user may write, through nested objects.
+/// The path of every string attribute that a user may set, including those in nested objects.
 pub(crate) fn string_attribute_paths(attributes: &[Attribute]) -> Vec<Vec<&'static str>> {
     attribute_paths_of_type(attributes, &Type::String)
 }
@@ -93,7 +93,8 @@ pub(crate) fn attribute_paths_of_type(attributes: &[Attribute], of: &Type) -> Ve
     all
 }
 
-/// A configuration with this text at the end of the way, and otherwise as little as possible.
+/// A configuration with `value` at the attribute path `way`. Other required attributes are unknown, and the rest are
+/// null.
 pub(crate) fn minimal_config_with(attributes: &[Attribute], way: &[&str], value: impl Into<Value>) -> Value {
     minimal_config_with_value(attributes, way, &value.into())
 }
@@ -239,8 +240,8 @@ async fn every_duration_has_bounds() {
     for block in blocks() {
         for way in string_attribute_paths(&block.schema.attributes) {
             let config = minimal_config_with(&block.schema.attributes, &way, "soon");
-            let said = validation_diagnostics(&mut client, &block, &config).await;
-            if !said.iter().any(|one| one.detail.contains("is not a duration")) {
+            let output = validation_diagnostics(&mut client, &block, &config).await;
+            if !output.iter().any(|one| one.detail.contains("is not a duration")) {
                 continue;
             }
             let name = format!("{} {}", block.name, way.join("."));
@@ -251,9 +252,9 @@ async fn every_duration_has_bounds() {
                 "106751991167300d",
             ] {
                 let config = minimal_config_with(&block.schema.attributes, &way, text);
-                let said = validation_diagnostics(&mut client, &block, &config).await;
-                let named = said.iter().find(|one| one.detail.contains("it has to be from"));
-                let named = named.unwrap_or_else(|| panic!("{name} = {text}: {said:?}"));
+                let output = validation_diagnostics(&mut client, &block, &config).await;
+                let named = output.iter().find(|one| one.detail.contains("it has to be from"));
+                let named = named.unwrap_or_else(|| panic!("{name} = {text}: {output:?}"));
                 let at = path_text(named.attribute.as_ref().expect("an attribute"));
                 assert!(
                     format!(".{}", way.join(".")).starts_with(&at) && !at.is_empty(),
@@ -279,9 +280,12 @@ async fn a_keep_alive_of_half_a_second_is_refused() {
         ("61m", false),
     ] {
         let config = minimal_config_with(&block.schema.attributes, &["ssh", "keep_alive"], text);
-        let said = validation_diagnostics(&mut client, &block, &config).await;
-        assert_eq!(said.is_empty(), right, "{text}: {said:?}");
-        assert!(said.iter().all(|one| one.detail.contains("from 2s to 1h")), "{said:?}");
+        let output = validation_diagnostics(&mut client, &block, &config).await;
+        assert_eq!(output.is_empty(), right, "{text}: {output:?}");
+        assert!(
+            output.iter().all(|one| one.detail.contains("from 2s to 1h")),
+            "{output:?}"
+        );
     }
 }
 
@@ -305,12 +309,12 @@ fn no_text_causes_an_internal_error() {
         for block in &blocks {
             for way in string_attribute_paths(&block.schema.attributes) {
                 let config = minimal_config_with(&block.schema.attributes, &way, text.as_str());
-                let said = runtime.block_on(async {
-                    let mut said = validation_diagnostics(&mut client, block, &config).await;
-                    said.extend(plan_diagnostics(&mut client, block, &config).await);
-                    said
+                let output = runtime.block_on(async {
+                    let mut output = validation_diagnostics(&mut client, block, &config).await;
+                    output.extend(plan_diagnostics(&mut client, block, &config).await);
+                    output
                 });
-                let inside = said
+                let inside = output
                     .iter()
                     .find(|one| one.summary.contains("internal error in the provider"));
                 prop_assert!(inside.is_none(), "{} {way:?} = {text:?}: {inside:?}", block.name);
@@ -337,9 +341,9 @@ async fn no_number_causes_an_internal_error() {
         for way in attribute_paths_of_type(&block.schema.attributes, &Type::Number) {
             for number in &numbers {
                 let config = minimal_config_with(&block.schema.attributes, &way, number.clone());
-                let mut said = validation_diagnostics(&mut client, &block, &config).await;
-                said.extend(plan_diagnostics(&mut client, &block, &config).await);
-                let inside = said
+                let mut output = validation_diagnostics(&mut client, &block, &config).await;
+                output.extend(plan_diagnostics(&mut client, &block, &config).await);
+                let inside = output
                     .iter()
                     .find(|one| one.summary.contains("internal error in the provider"));
                 assert!(inside.is_none(), "{} {way:?} = {number:?}: {inside:?}", block.name);

@@ -1,4 +1,4 @@
-//! The made-up provider's action, ephemeral resource and list resource.
+//! The fake provider's action, ephemeral resource and list resource.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ use terraform_provider_etcd::plugin::path::Path;
 use terraform_provider_etcd::plugin::schema::{Attribute, Schema};
 use terraform_provider_etcd::plugin::value::Value;
 
-/// A test action that shakes things a given number of times, and reports its progress.
+/// The fake action `things_shake`, which repeats a step a given number of times and reports its progress.
 pub(crate) struct FakeAction;
 
 pub(crate) fn action_schema() -> Schema {
@@ -85,7 +85,7 @@ impl Action for FakeAction {
     }
 }
 
-/// A pass that lasts for a while.
+/// The fake ephemeral resource `things_pass`, which has to be renewed after a while.
 pub(crate) struct FakeEphemeralResource;
 
 pub(crate) fn ephemeral_schema() -> Schema {
@@ -149,7 +149,7 @@ impl EphemeralResource for FakeEphemeralResource {
     }
 }
 
-/// The things on a shelf.
+/// A fake list resource, which lists the `things_thing` resources on a given shelf.
 pub(crate) struct FakeListResource;
 
 pub(crate) fn list_schema() -> Schema {

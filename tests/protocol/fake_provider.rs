@@ -1,4 +1,4 @@
-//! A made-up provider with one resource that has every kind of attribute, and names that make it misbehave.
+//! A fake provider with one resource that has every kind of attribute, and names that make it misbehave.
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
@@ -13,7 +13,7 @@ use terraform_provider_etcd::plugin::value::Value;
 
 use crate::fake_blocks::{FakeAction, FakeEphemeralResource, FakeListResource};
 
-/// The provider.
+/// A fake provider with one block of each kind, for the protocol tests.
 pub(crate) struct FakeProvider {
     resources: Vec<Box<dyn Resource>>,
     data_sources: Vec<Box<dyn DataSource>>,

@@ -17,22 +17,22 @@ async fn no_attribute_repeats_a_private_key_and_every_path_refuses_one() {
     for block in blocks() {
         for way in string_attribute_paths(&block.schema.attributes) {
             let config = minimal_config_with(&block.schema.attributes, &way, key);
-            let mut said = validation_diagnostics(&mut client, &block, &config).await;
+            let mut output = validation_diagnostics(&mut client, &block, &config).await;
             let name = way[way.len() - 1];
             if ["_file", "path", "_dir", "directory", "upload"]
                 .iter()
                 .any(|end| name.ends_with(end))
             {
                 // The provider reads its `ssh` when all of it is known, and the host of this bastion is not.
-                assert!(!said.is_empty() || way.contains(&"bastion"), "{} {way:?}", block.name);
+                assert!(!output.is_empty() || way.contains(&"bastion"), "{} {way:?}", block.name);
                 paths += 1;
             }
-            if said.is_empty() {
-                said = plan_diagnostics(&mut client, &block, &config).await;
+            if output.is_empty() {
+                output = plan_diagnostics(&mut client, &block, &config).await;
             }
             assert!(
-                !format!("{said:?}").contains("SECRET"),
-                "{} {way:?}: {said:?}",
+                !format!("{output:?}").contains("SECRET"),
+                "{} {way:?}: {output:?}",
                 block.name
             );
         }
@@ -47,15 +47,15 @@ async fn no_port_is_above_65535() {
     for block in blocks() {
         let numbers = attribute_paths_of_type(&block.schema.attributes, &Type::Number);
         for way in numbers.iter().filter(|way| way[way.len() - 1].ends_with("port")) {
-            let said = validation_diagnostics(
+            let output = validation_diagnostics(
                 &mut client,
                 &block,
                 &minimal_config_with(&block.schema.attributes, way, 70_000_i64),
             )
             .await;
             assert!(
-                format!("{said:?}").contains("65535"),
-                "{} {way:?}: {said:?}",
+                format!("{output:?}").contains("65535"),
+                "{} {way:?}: {output:?}",
                 block.name
             );
             ports += 1;

@@ -45,13 +45,13 @@ async fn invoke(client: &mut Client, thing: &str) -> tonic::Streaming<invoke_act
 async fn collect_action_events(
     mut events: tonic::Streaming<invoke_action::Event>,
 ) -> (Vec<String>, Vec<pb::Diagnostic>) {
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     loop {
         match events.message().await.unwrap().and_then(|event| event.r#type) {
-            Some(invoke_action::event::Type::Progress(progress)) => said.push(progress.message),
+            Some(invoke_action::event::Type::Progress(progress)) => output.push(progress.message),
             Some(invoke_action::event::Type::Completed(done)) => {
                 assert_eq!(events.message().await.unwrap(), None, "nothing comes after the end");
-                return (said, done.diagnostics);
+                return (output, done.diagnostics);
             }
             None => panic!("it ended without saying so"),
         }
@@ -87,22 +87,22 @@ async fn action_ephemeral_and_list_configurations_are_validated() {
         action_type: ACTION_TYPE_NAME.into(),
         config: action_config(""),
     };
-    let answer = client.validate_action_config(request).await.unwrap().into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["Shake what?"]);
+    let response = client.validate_action_config(request).await.unwrap().into_inner();
+    assert_eq!(summaries(&response.diagnostics), ["Shake what?"]);
     let request = plan_action::Request {
         action_type: ACTION_TYPE_NAME.into(),
         config: action_config(""),
         ..Default::default()
     };
-    let answer = client.plan_action(request).await.unwrap().into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["Shake what?"]);
+    let response = client.plan_action(request).await.unwrap().into_inner();
+    assert_eq!(summaries(&response.diagnostics), ["Shake what?"]);
     let request = validate_ephemeral_resource_config::Request {
         type_name: EPHEMERAL_TYPE_NAME.into(),
         config: encode_config(&ephemeral_schema(), [("holder", "".into())]),
     };
-    let answer = client.validate_ephemeral_resource_config(request).await;
+    let response = client.validate_ephemeral_resource_config(request).await;
     assert_eq!(
-        summaries(&answer.unwrap().into_inner().diagnostics),
+        summaries(&response.unwrap().into_inner().diagnostics),
         ["A pass for whom?"]
     );
     let request = validate_list_resource_config::Request {
@@ -110,23 +110,23 @@ async fn action_ephemeral_and_list_configurations_are_validated() {
         config: encode_config(&list_schema(), [("shelf", "".into())]),
         ..Default::default()
     };
-    let answer = client.validate_list_resource_config(request).await;
-    assert_eq!(summaries(&answer.unwrap().into_inner().diagnostics), ["Which shelf?"]);
+    let response = client.validate_list_resource_config(request).await;
+    assert_eq!(summaries(&response.unwrap().into_inner().diagnostics), ["Which shelf?"]);
 }
 
 #[tokio::test]
 async fn an_action_reports_its_progress_and_its_result() {
     let mut client = fake_provider_client().await;
-    let (said, diagnostics) = collect_action_events(invoke(&mut client, "tree").await).await;
-    assert_eq!(said, ["tree is shaken, 1", "tree is shaken, 2"]);
+    let (output, diagnostics) = collect_action_events(invoke(&mut client, "tree").await).await;
+    assert_eq!(output, ["tree is shaken, 1", "tree is shaken, 2"]);
     assert_eq!(diagnostics, []);
-    let (said, diagnostics) = collect_action_events(invoke(&mut client, "vase").await).await;
-    assert_eq!(said.len(), 2);
+    let (output, diagnostics) = collect_action_events(invoke(&mut client, "vase").await).await;
+    assert_eq!(output.len(), 2);
     assert_eq!(summaries(&diagnostics), ["It broke"]);
     let path = diagnostics[0].attribute.as_ref().map(path_text);
     assert_eq!(path.as_deref(), Some(".thing"));
-    let (said, diagnostics) = collect_action_events(invoke(&mut client, "panic").await).await;
-    assert_eq!(said.len(), 2);
+    let (output, diagnostics) = collect_action_events(invoke(&mut client, "panic").await).await;
+    assert_eq!(output.len(), 2);
     assert_eq!(
         summaries(&diagnostics),
         ["things_shake: internal error in the provider"]
@@ -226,7 +226,8 @@ async fn an_ephemeral_resource_is_opened_renewed_and_closed() {
     assert_eq!(closed.diagnostics[0].detail, "pass-1+\n\nCode: closed");
 }
 
-/// Identities, display names and resources, and what was said.
+/// Lists the fake resources on `shelf`. Returns the identity, the display name and, if `with` is set, the object of
+/// each, and the diagnostics.
 async fn list_resources(
     client: &mut Client,
     shelf: &str,
@@ -241,28 +242,28 @@ async fn list_resources(
     };
     let mut events = client.list_resource(request).await.unwrap().into_inner();
     let identity_type = Type::Object([("name".to_owned(), Type::String)].into());
-    let (mut found, mut said) = (Vec::new(), Vec::new());
+    let (mut found, mut output) = (Vec::new(), Vec::new());
     while let Some(event) = events.message().await.unwrap() {
-        said.extend(event.diagnostic);
+        output.extend(event.diagnostic);
         let Some(identity) = event.identity.and_then(|data| data.identity_data) else {
             continue;
         };
         let resource = event.resource_object.as_ref().map(|one| decode_resource(Some(one)));
         found.push((decode(&identity, &identity_type).unwrap(), event.display_name, resource));
     }
-    (found, said)
+    (found, output)
 }
 
 #[tokio::test]
 async fn existing_resources_are_listed() {
     let mut client = fake_provider_client().await;
-    let (found, said) = list_resources(&mut client, "top", false, 0).await;
-    assert_eq!((found.len(), said.len()), (3, 0));
+    let (found, output) = list_resources(&mut client, "top", false, 0).await;
+    assert_eq!((found.len(), output.len()), (3, 0));
     let identity = Value::object([("name", "top-1".into())]);
     assert_eq!(found[0], (identity, "Thing top-1".into(), None));
-    let (found, said) = list_resources(&mut client, "dusty", true, 2).await;
+    let (found, output) = list_resources(&mut client, "dusty", true, 2).await;
     assert_eq!(found.len(), 2, "no more than were asked for");
-    assert_eq!(summaries(&said), ["Dusty"]);
+    assert_eq!(summaries(&output), ["Dusty"]);
     let expected = resource_value([("name", "dusty-1".into()), ("size", 5.into()), ("id", "found".into())]);
     assert_eq!(found[0].2.as_ref(), Some(&expected));
 }
@@ -279,14 +280,18 @@ async fn a_resource_can_be_deferred() {
         client_capabilities: DEFERRAL_CAPABILITIES,
         ..Default::default()
     };
-    let answer = client.plan_resource_change(request.clone()).await.unwrap().into_inner();
-    assert_eq!(answer.deferred.unwrap().reason(), pb::deferred::Reason::AbsentPrereq);
-    assert!(decode_resource(answer.planned_state.as_ref()).entry("id").is_unknown());
+    let response = client.plan_resource_change(request.clone()).await.unwrap().into_inner();
+    assert_eq!(response.deferred.unwrap().reason(), pb::deferred::Reason::AbsentPrereq);
+    assert!(
+        decode_resource(response.planned_state.as_ref())
+            .entry("id")
+            .is_unknown()
+    );
     // A Terraform that can't wait gets a plan as ever.
     request.client_capabilities = None;
-    let answer = client.plan_resource_change(request).await.unwrap().into_inner();
-    assert_eq!(answer.deferred, None);
-    assert_eq!(answer.diagnostics, []);
+    let response = client.plan_resource_change(request).await.unwrap().into_inner();
+    assert_eq!(response.deferred, None);
+    assert_eq!(response.diagnostics, []);
 }
 
 #[tokio::test]
@@ -305,11 +310,11 @@ async fn a_generated_configuration_has_neither_defaults_nor_what_is_computed() {
         type_name: RESOURCE_TYPE_NAME.into(),
         state: encode_resource(&state),
     };
-    let answer = client.generate_resource_config(request).await.unwrap().into_inner();
-    assert_eq!(answer.diagnostics, []);
+    let response = client.generate_resource_config(request).await.unwrap().into_inner();
+    assert_eq!(response.diagnostics, []);
     let expected = resource_value([
         ("name", "one".into()),
         ("settings", Value::object([("level", "high".into())])),
     ]);
-    assert_eq!(decode_resource(answer.config.as_ref()), expected);
+    assert_eq!(decode_resource(response.config.as_ref()), expected);
 }

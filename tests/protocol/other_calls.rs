@@ -1,4 +1,5 @@
-//! Everything that is no plan or apply: checks, upgrades, imports, reads, functions, and what is not there.
+//! The protocol's calls other than plan and apply: validation, state upgrades, imports, reads, functions, and calls for
+//! unknown blocks.
 
 use terraform_provider_etcd::plugin::codec::{decode, encode};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
@@ -26,25 +27,25 @@ async fn write_only_values_need_a_terraform_that_knows_them() {
         config: encode_resource(&config),
         client_capabilities: None,
     };
-    let answer = client
+    let response = client
         .validate_resource_config(request.clone())
         .await
         .unwrap()
         .into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["Write-only attributes need Terraform 1.11"]
     );
     assert_eq!(
-        answer.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
+        response.diagnostics[0].attribute.as_ref().map(path_text).as_deref(),
         Some(".settings")
     );
     request.client_capabilities = Some(pb::ClientCapabilities {
         write_only_attributes_allowed: true,
         ..Default::default()
     });
-    let answer = client.validate_resource_config(request).await.unwrap().into_inner();
-    assert_eq!(answer.diagnostics, []);
+    let response = client.validate_resource_config(request).await.unwrap().into_inner();
+    assert_eq!(response.diagnostics, []);
 }
 
 async fn upgrade(client: &mut Client, version: i64, json: &str) -> upgrade_resource_state::Response {
@@ -62,26 +63,26 @@ async fn upgrade(client: &mut Client, version: i64, json: &str) -> upgrade_resou
 #[tokio::test]
 async fn an_older_state_is_upgraded_and_a_newer_one_refused() {
     let mut client = fake_provider_client().await;
-    let answer = upgrade(&mut client, 1, r#"{"title":"one","size":4,"gone_since":true}"#).await;
+    let response = upgrade(&mut client, 1, r#"{"title":"one","size":4,"gone_since":true}"#).await;
     assert_eq!(
-        decode_resource(answer.upgraded_state.as_ref()),
+        decode_resource(response.upgraded_state.as_ref()),
         resource_value([("name", "one".into()), ("size", 4.into())])
     );
-    let answer = upgrade(&mut client, 2, r#"{"name":"one","gone_since":true}"#).await;
+    let response = upgrade(&mut client, 2, r#"{"name":"one","gone_since":true}"#).await;
     assert_eq!(
-        decode_resource(answer.upgraded_state.as_ref()),
+        decode_resource(response.upgraded_state.as_ref()),
         resource_value([("name", "one".into())])
     );
-    let answer = upgrade(&mut client, 0, "{}").await;
-    assert_eq!(summaries(&answer.diagnostics), ["Too old"]);
-    let answer = upgrade(&mut client, 3, "{}").await;
+    let response = upgrade(&mut client, 0, "{}").await;
+    assert_eq!(summaries(&response.diagnostics), ["Too old"]);
+    let response = upgrade(&mut client, 3, "{}").await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_thing: the state was written by a newer version of the provider"]
     );
-    let answer = upgrade(&mut client, 2, r#"{"size":"many"}"#).await;
+    let response = upgrade(&mut client, 2, r#"{"size":"many"}"#).await;
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_thing: the stored state doesn't fit the schema"]
     );
     let request = upgrade_resource_state::Request {
@@ -92,9 +93,9 @@ async fn an_older_state_is_upgraded_and_a_newer_one_refused() {
             ..Default::default()
         }),
     };
-    let answer = client.upgrade_resource_state(request).await.unwrap().into_inner();
+    let response = client.upgrade_resource_state(request).await.unwrap().into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["things_thing: the state is in a form from before Terraform 0.12"]
     );
 }
@@ -107,31 +108,31 @@ async fn a_resource_is_imported_by_id_and_by_identity() {
         id: "one".into(),
         ..Default::default()
     };
-    let answer = client
+    let response = client
         .import_resource_state(request.clone())
         .await
         .unwrap()
         .into_inner();
     assert_eq!(
-        decode_resource(answer.imported_resources[0].state.as_ref()).entry("name"),
+        decode_resource(response.imported_resources[0].state.as_ref()).entry("name"),
         &"one".into()
     );
     request.id = "nobody".into();
-    let answer = client
+    let response = client
         .import_resource_state(request.clone())
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["things_thing: nothing to import"]);
+    assert_eq!(summaries(&response.diagnostics), ["things_thing: nothing to import"]);
     let identity = Type::Object([("name".to_owned(), Type::String)].into());
     let identity = encode(&Value::object([("name", "two".into())]), &identity).unwrap();
     request.id = String::new();
     request.identity = Some(pb::ResourceIdentityData {
         identity_data: Some(identity),
     });
-    let answer = client.import_resource_state(request).await.unwrap().into_inner();
+    let response = client.import_resource_state(request).await.unwrap().into_inner();
     assert_eq!(
-        decode_resource(answer.imported_resources[0].state.as_ref()).entry("name"),
+        decode_resource(response.imported_resources[0].state.as_ref()).entry("name"),
         &"two".into()
     );
 }
@@ -163,8 +164,8 @@ async fn a_function_returns_its_result_or_names_the_wrong_argument() {
         };
         client.call_function(request).await.unwrap().into_inner()
     };
-    let answer = call(8).await;
-    assert_eq!(decode(&answer.result.unwrap(), &Type::Number).unwrap(), 4.into());
+    let response = call(8).await;
+    assert_eq!(decode(&response.result.unwrap(), &Type::Number).unwrap(), 4.into());
     let error = call(7).await.error.unwrap();
     assert_eq!(
         (error.text.as_str(), error.function_argument),
@@ -187,9 +188,9 @@ async fn unknown_block_types_are_reported() {
         type_name: "things_nothing".into(),
         ..Default::default()
     };
-    let answer = client.read_data_source(request).await.unwrap().into_inner();
+    let response = client.read_data_source(request).await.unwrap().into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["Unknown data source type \"things_nothing\""]
     );
     let request = list_resource::Request {
@@ -216,9 +217,9 @@ async fn unknown_block_types_are_reported() {
         type_name: "things_nothing".into(),
         ..Default::default()
     };
-    let answer = client.plan_resource_change(request).await.unwrap().into_inner();
+    let response = client.plan_resource_change(request).await.unwrap().into_inner();
     assert_eq!(
-        summaries(&answer.diagnostics),
+        summaries(&response.diagnostics),
         ["Unknown resource type \"things_nothing\""]
     );
 }
@@ -230,10 +231,10 @@ async fn grpc_messages_may_exceed_the_default_size_limit() {
         .max_decoding_message_size(server::MAX_MESSAGE_BYTES);
     client = client.max_encoding_message_size(server::MAX_MESSAGE_BYTES);
     let large = resource_value([("name", "one".into()), ("note", "x".repeat(8 << 20).into())]);
-    let answer = create(&mut client, &large).await;
-    assert_eq!(answer.diagnostics, []);
+    let response = create(&mut client, &large).await;
+    assert_eq!(response.diagnostics, []);
     assert_eq!(
-        decode_resource(answer.new_state.as_ref())
+        decode_resource(response.new_state.as_ref())
             .entry("note")
             .as_str()
             .map(str::len),

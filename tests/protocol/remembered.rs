@@ -1,4 +1,5 @@
-//! An attribute whose value Terraform does not store: how a Terraform that knows of that sees it, and one that doesn't.
+//! An attribute whose value Terraform does not store, as seen by a Terraform with and without support for write-only
+//! attributes.
 
 use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
@@ -10,7 +11,8 @@ use terraform_provider_etcd::plugin::value::Value;
 use crate::client::{Client, client_for, path_text, summaries};
 use crate::write_only_provider::{TENANT_TYPE_NAME, TenantResource, WriteOnlyProvider, schema};
 
-/// Terraform: whether it leaves write-only values out, and what it would have in its state file.
+/// Simulates Terraform for one resource: whether it leaves write-only values out, and what its state file would
+/// contain.
 struct SimulatedTerraform {
     client: Client,
     supports_write_only: bool,
@@ -26,7 +28,7 @@ fn decode_resource(message: Option<&pb::DynamicValue>) -> Value {
     decode(message.expect("a value"), &attributes_type(&schema().attributes)).unwrap()
 }
 
-/// A whole configuration.
+/// A complete configuration of the fake resource.
 fn config(place: &str, rooms: &[&str], note: &str) -> Value {
     let room = |name: &&str| ((*name).to_owned(), Value::object([("size", Value::Null)]));
     let rooms = Value::Map(rooms.iter().map(room).collect());
@@ -92,10 +94,10 @@ impl SimulatedTerraform {
             client_capabilities: self.capabilities(),
             ..Default::default()
         };
-        let answer = self.client.plan_resource_change(request).await.unwrap().into_inner();
-        assert_eq!(answer.diagnostics, []);
-        self.assert_write_only_is_null(&decode_resource(answer.planned_state.as_ref()));
-        answer
+        let response = self.client.plan_resource_change(request).await.unwrap().into_inner();
+        assert_eq!(response.diagnostics, []);
+        self.assert_write_only_is_null(&decode_resource(response.planned_state.as_ref()));
+        response
     }
 
     async fn apply(&mut self, config: &Value, plan: plan_resource_change::Response) {
@@ -108,10 +110,10 @@ impl SimulatedTerraform {
             planned_private: plan.planned_private,
             ..Default::default()
         };
-        let answer = self.client.apply_resource_change(request).await.unwrap().into_inner();
-        assert_eq!(answer.diagnostics, []);
-        self.state = decode_resource(answer.new_state.as_ref());
-        self.private_state = answer.private;
+        let response = self.client.apply_resource_change(request).await.unwrap().into_inner();
+        assert_eq!(response.diagnostics, []);
+        self.state = decode_resource(response.new_state.as_ref());
+        self.private_state = response.private;
         if !planned.is_null() {
             let (revision, now) = (planned.entry("place_revision"), self.state.entry("place_revision"));
             assert!(revision.is_unknown() || revision == now, "as planned");
@@ -132,14 +134,14 @@ impl SimulatedTerraform {
             client_capabilities: self.capabilities(),
             ..Default::default()
         };
-        let answer = self.client.read_resource(request).await.unwrap().into_inner();
-        self.state = decode_resource(answer.new_state.as_ref());
-        self.private_state = answer.private;
+        let response = self.client.read_resource(request).await.unwrap().into_inner();
+        self.state = decode_resource(response.new_state.as_ref());
+        self.private_state = response.private;
         self.assert_write_only_is_null(&self.state);
-        answer.diagnostics
+        response.diagnostics
     }
 
-    /// Reads a state file of the version before, or of this one.
+    /// Loads a state as JSON of the previous or the current version, through the provider's state upgrade.
     async fn upgrade_state(&mut self, json: serde_json::Value) {
         let request = upgrade_resource_state::Request {
             type_name: TENANT_TYPE_NAME.into(),
@@ -149,9 +151,9 @@ impl SimulatedTerraform {
                 ..Default::default()
             }),
         };
-        let answer = self.client.upgrade_resource_state(request).await.unwrap().into_inner();
-        assert_eq!(answer.diagnostics, []);
-        self.state = decode_resource(answer.upgraded_state.as_ref());
+        let response = self.client.upgrade_resource_state(request).await.unwrap().into_inner();
+        assert_eq!(response.diagnostics, []);
+        self.state = decode_resource(response.upgraded_state.as_ref());
         self.assert_write_only_is_null(&self.state);
     }
 
@@ -335,23 +337,23 @@ async fn a_replacement_deletes_the_old_object_with_its_old_value() {
     let mut terraform = SimulatedTerraform::new(true).await;
     terraform.plan_and_apply(&config("old", &["a"], "n")).await;
     terraform.refresh().await;
-    let wanted = config("new", &["a", "b"], "n");
-    let first = terraform.plan(&wanted).await;
+    let desired = config("new", &["a", "b"], "n");
+    let first = terraform.plan(&desired).await;
     assert!(!first.requires_replace.is_empty());
     // Terraform plans again, as for a create, with what that plan gave.
     let old = terraform.state.clone();
     terraform.state = Value::Null;
     terraform.private_state = first.planned_private;
-    let create = terraform.plan(&wanted).await;
+    let create = terraform.plan(&desired).await;
     terraform.state = old;
     let delete = plan_resource_change::Response {
         planned_state: encode_resource(&Value::Null),
         ..create.clone()
     };
     terraform.apply(&Value::Null, delete).await;
-    terraform.apply(&wanted, create).await;
+    terraform.apply(&desired, create).await;
     assert_eq!(terraform.state.entry("seen"), &"new with 2".into());
-    terraform.assert_empty_plan(&wanted).await;
+    terraform.assert_empty_plan(&desired).await;
 }
 
 #[tokio::test]
@@ -363,13 +365,13 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         client_capabilities: terraform.capabilities(),
         ..Default::default()
     };
-    let answer = terraform
+    let response = terraform
         .client
         .import_resource_state(request)
         .await
         .unwrap()
         .into_inner();
-    let imported = &answer.imported_resources[0];
+    let imported = &response.imported_resources[0];
     assert!(imported.identity.is_some());
     terraform.state = decode_resource(imported.state.as_ref());
     terraform.private_state = imported.private.clone();
@@ -379,13 +381,13 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         type_name: TENANT_TYPE_NAME.into(),
         state: encode_resource(&terraform.state),
     };
-    let answer = terraform
+    let response = terraform
         .client
         .generate_resource_config(request)
         .await
         .unwrap()
         .into_inner();
-    let generated = decode_resource(answer.config.as_ref());
+    let generated = decode_resource(response.config.as_ref());
     assert_eq!(generated.at_path(&["place", "name"]), &"main".into());
     assert!(generated.entry("place_revision").is_null());
 }
@@ -396,8 +398,8 @@ async fn a_lost_value_comes_from_the_configuration() {
     let mut terraform = SimulatedTerraform::new(true).await;
     terraform.plan_and_apply(&first).await;
     terraform.private_state = bytes::Bytes::new();
-    let said = terraform.refresh().await;
-    assert_eq!(summaries(&said), ["houses_tenant: the state lacks place"]);
+    let output = terraform.refresh().await;
+    assert_eq!(summaries(&output), ["houses_tenant: the state lacks place"]);
 
     // A destroy has no configuration.
     let request = plan_resource_change::Request {
@@ -407,13 +409,16 @@ async fn a_lost_value_comes_from_the_configuration() {
         config: encode_resource(&Value::Null),
         ..Default::default()
     };
-    let answer = terraform
+    let response = terraform
         .client
         .plan_resource_change(request)
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["houses_tenant: the state lacks place"]);
+    assert_eq!(
+        summaries(&response.diagnostics),
+        ["houses_tenant: the state lacks place"]
+    );
 
     let plan = terraform.plan(&first).await;
     assert_ne!(

@@ -8,7 +8,7 @@ use terraform_provider_etcd::provider::provider;
 
 use crate::terraform::{Workspace, combined_output};
 
-/// Their `cluster` is write-only from schema version 1 of `etcd_member` on.
+/// The resources whose `cluster` argument is write-only from schema version 1 of `etcd_member` on.
 const WRITE_ONLY_CLUSTER_RESOURCES: [&str; 7] = [
     "member",
     "k3s_server",
@@ -19,7 +19,7 @@ const WRITE_ONLY_CLUSTER_RESOURCES: [&str; 7] = [
     "client_certificate",
 ];
 
-/// What would break a configuration, as paths with their reasons.
+/// The differences between two schemas that would break a configuration, each as a path with its reason.
 fn breaking_changes(at: &str, old: &Json, new: &Json) -> Vec<String> {
     let Some(parts) = old.as_object() else {
         return Vec::new();

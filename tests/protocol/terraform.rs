@@ -1,4 +1,4 @@
-//! Real Terraform against the made-up provider, which it reattaches to.
+//! Real Terraform against the fake provider, which it reattaches to.
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -26,7 +26,7 @@ fn terraform_binary(minor: &str) -> PathBuf {
     }
 }
 
-/// A folder with a configuration, and the provider running beside it.
+/// A directory with a configuration, and a running provider that Terraform reattaches to.
 pub(crate) struct Workspace {
     pub dir: tempfile::TempDir,
     reattach_json: String,
@@ -34,12 +34,12 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    /// `None` where there is no Terraform.
+    /// Creates a workspace with the fake provider. Returns `None` if Terraform is not installed.
     async fn new() -> Option<Self> {
         Self::with_provider(PROVIDER_SOURCE, Service::new(Arc::new(FakeProvider::new()))).await
     }
 
-    /// The same with another provider.
+    /// Creates a workspace with `service` as the provider `source`. Returns `None` if Terraform is not installed.
     pub(crate) async fn with_provider(source: &str, service: Service) -> Option<Self> {
         let there = Command::new(terraform_binary("1.11"))
             .arg("-help")
@@ -194,10 +194,13 @@ async fn server_messages_cannot_control_the_terminal() {
     workspace.write_config("resource \"things_thing\" \"this\" {\n name = \"liar\"\n}\n");
     let applied = workspace.apply().await;
     let shown = combined_output(&workspace.run_terraform(&["show", "-no-color"]).await);
-    for seen in [&applied, &shown] {
+    for observed in [&applied, &shown] {
         let acts = |character: char| matches!(character, '\u{0}'..='\u{8}' | '\u{b}'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{200b}' | '\u{202e}');
-        assert!(!seen.contains(acts), "{seen:?}");
-        assert!(seen.contains("[2K") && seen.contains("desrever"), "{seen:?}");
+        assert!(!observed.contains(acts), "{observed:?}");
+        assert!(
+            observed.contains("[2K") && observed.contains("desrever"),
+            "{observed:?}"
+        );
     }
     let complete = applied.lines().filter(|line| line.starts_with("Apply complete!"));
     assert_eq!(
@@ -220,7 +223,8 @@ async fn terraform_imports_a_resource() {
     assert!(applied.contains("1 imported"), "{applied}");
 }
 
-/// The lines of a plan that forms a cluster of so many servers: of its members, and of all.
+/// Plans a new cluster with this many servers. Returns the number of lines for its members, and for the whole plan
+/// without the cluster resource.
 async fn plan_line_counts(servers: usize) -> Option<(usize, usize)> {
     let source = "example/etcd";
     let workspace = Workspace::with_provider(source, Service::new(Arc::new(provider()))).await?;

@@ -1,6 +1,6 @@
 //! States that earlier releases wrote, in `states/<version>`: nothing of them is lost, and their plan disturbs nothing.
 //!
-//! `upgrades::a_cluster_of_an_older_provider_is_upgraded` of the acceptance tests writes such a folder.
+//! `upgrades::a_cluster_of_an_older_provider_is_upgraded` of the acceptance tests writes such a directory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::client::{client_for, summaries};
 use crate::terraform::{Workspace, combined_output};
 
 fn state_fixture_dirs() -> Vec<PathBuf> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states");
-    let found = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states");
+    let found = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let found: Vec<PathBuf> = found.collect();
     assert!(!found.is_empty());
     found
@@ -45,8 +45,8 @@ fn lost_value_paths(at: &str, before: &Json, after: &Json) -> Vec<String> {
 async fn nothing_of_an_older_state_is_lost() {
     let provider = provider();
     let mut client = client_for(self::provider()).await;
-    for folder in state_fixture_dirs() {
-        let state = std::fs::read_to_string(folder.join("terraform.tfstate")).unwrap();
+    for dir in state_fixture_dirs() {
+        let state = std::fs::read_to_string(dir.join("terraform.tfstate")).unwrap();
         let state: Json = serde_json::from_str(&state).unwrap();
         let mut kinds = 0;
         for resource in state["resources"]
@@ -71,10 +71,10 @@ async fn nothing_of_an_older_state_is_lost() {
                         ..Default::default()
                     }),
                 };
-                let answer = client.upgrade_resource_state(request).await.unwrap().into_inner();
-                assert_eq!(answer.diagnostics, [], "{name}");
+                let response = client.upgrade_resource_state(request).await.unwrap().into_inner();
+                assert_eq!(response.diagnostics, [], "{name}");
                 let after = decode(
-                    answer.upgraded_state.as_ref().unwrap(),
+                    response.upgraded_state.as_ref().unwrap(),
                     &attributes_type(&schema.attributes),
                 )
                 .unwrap();
@@ -88,7 +88,7 @@ async fn nothing_of_an_older_state_is_lost() {
                     after["cluster"] = instance["attributes"]["cluster"].clone();
                 }
                 let lost = lost_value_paths(name, &instance["attributes"], &after);
-                assert!(lost.is_empty(), "{}: {lost:?}", folder.display());
+                assert!(lost.is_empty(), "{}: {lost:?}", dir.display());
             }
         }
         assert!(kinds > 2);
@@ -97,43 +97,44 @@ async fn nothing_of_an_older_state_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
-    // The plan of a state with machine identities connects to its servers. Acceptance tests make those plans in the lab.
-    let needs_servers = |folder: &PathBuf| {
-        std::fs::read_to_string(folder.join("terraform.tfstate"))
+    // The plan of a state with machine identities connects to its servers. Acceptance tests make those plans in the
+    // lab.
+    let needs_servers = |dir: &PathBuf| {
+        std::fs::read_to_string(dir.join("terraform.tfstate"))
             .unwrap()
             .contains("machine_revision")
     };
-    for folder in state_fixture_dirs().into_iter().filter(|folder| !needs_servers(folder)) {
+    for dir in state_fixture_dirs().into_iter().filter(|dir| !needs_servers(dir)) {
         let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await
         else {
             return;
         };
         for file in ["main.tf", "terraform.tfstate"] {
-            std::fs::copy(folder.join(file), workspace.dir.path().join(file)).unwrap();
+            std::fs::copy(dir.join(file), workspace.dir.path().join(file)).unwrap();
         }
-        // No server is there to be looked at.
+        // No server is there to be observed.
         let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
         let plan = workspace.run_terraform(&plan).await;
-        let said = format!("{}: {}", folder.display(), combined_output(&plan));
+        let output = format!("{}: {}", dir.display(), combined_output(&plan));
         assert!(
-            plan.status.success() && said.contains("0 to add") && said.contains("0 to destroy"),
-            "{said}"
+            plan.status.success() && output.contains("0 to add") && output.contains("0 to destroy"),
+            "{output}"
         );
-        assert!(!said.contains("restarts") && !said.contains("-> null"), "{said}");
+        assert!(!output.contains("restarts") && !output.contains("-> null"), "{output}");
         // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
-        assert!(folder.ends_with("schema-0") || said.contains(" 1 to change"), "{said}");
+        assert!(dir.ends_with("schema-0") || output.contains(" 1 to change"), "{output}");
     }
 }
 
 const MEMBER_TYPE_NAME: &str = "etcd_member";
-/// Its members have schema version 0.
+/// The state fixture of release 0.1.0, whose members have schema version 0.
 const OLDEST_FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states/0.1.0");
 
 fn oldest_state() -> Json {
     serde_json::from_str(&std::fs::read_to_string(format!("{OLDEST_FIXTURE_DIR}/terraform.tfstate")).unwrap()).unwrap()
 }
 
-/// The members a1, b1 and c1.
+/// The instances of `etcd_member` in a state, which are a1, b1 and c1.
 fn member_instances(state: &mut Json) -> &mut Json {
     let mut resources = state["resources"].as_array_mut().unwrap().iter_mut();
     &mut resources.find(|one| one["type"] == MEMBER_TYPE_NAME).unwrap()["instances"]
@@ -165,9 +166,9 @@ async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
                 ..Default::default()
             }),
         };
-        let answer = client.upgrade_resource_state(request).await.unwrap().into_inner();
-        assert_eq!(answer.diagnostics, []);
-        let after = decode(answer.upgraded_state.as_ref().unwrap(), &r#type).unwrap();
+        let response = client.upgrade_resource_state(request).await.unwrap().into_inner();
+        assert_eq!(response.diagnostics, []);
+        let after = decode(response.upgraded_state.as_ref().unwrap(), &r#type).unwrap();
         assert_eq!(
             from_value::<Json>(&after).unwrap()["drift"],
             json!({ "etcd.service": format!("{code}: {sentence}") })
@@ -176,14 +177,14 @@ async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
         // No refresh comes between, as with `-refresh=false`.
         let request = apply_resource_change::Request {
             type_name: MEMBER_TYPE_NAME.into(),
-            prior_state: answer.upgraded_state,
+            prior_state: response.upgraded_state,
             planned_state: Some(encode(&Value::Null, &r#type).unwrap()),
             config: Some(encode(&Value::Null, &r#type).unwrap()),
             planned_private: STANDARD.decode(member["private"].as_str().unwrap()).unwrap().into(),
             ..Default::default()
         };
-        let answer = client.apply_resource_change(request).await.unwrap().into_inner();
-        assert_eq!(summaries(&answer.diagnostics), ["Member a1 was not adopted yet"]);
+        let response = client.apply_resource_change(request).await.unwrap().into_inner();
+        assert_eq!(summaries(&response.diagnostics), ["Member a1 was not adopted yet"]);
     }
 }
 
@@ -198,9 +199,9 @@ async fn a_legacy_drift_sentence_lets_a_member_join_again() {
     all[1]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "holds no data of a member" });
     all[2]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "says something that no version wrote" });
     let ids = [0, 1, 2].map(|index| all[index]["attributes"]["member_id"].to_string());
-    let folder = workspace.dir.path();
-    std::fs::copy(format!("{OLDEST_FIXTURE_DIR}/main.tf"), folder.join("main.tf")).unwrap();
-    std::fs::write(folder.join("terraform.tfstate"), state.to_string()).unwrap();
+    let dir = workspace.dir.path();
+    std::fs::copy(format!("{OLDEST_FIXTURE_DIR}/main.tf"), dir.join("main.tf")).unwrap();
+    std::fs::write(dir.join("terraform.tfstate"), state.to_string()).unwrap();
 
     let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
     let plan = combined_output(&workspace.run_terraform(&plan).await);

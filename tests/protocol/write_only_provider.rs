@@ -1,4 +1,4 @@
-//! A made-up provider whose resource takes a whole other object.
+//! A fake provider whose resource takes a whole other object as a write-only argument.
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
@@ -42,7 +42,7 @@ pub(crate) fn schema() -> Schema {
     }
 }
 
-/// The provider.
+/// A fake provider for tests of write-only values that are remembered in private state.
 #[derive(Default)]
 pub(crate) struct WriteOnlyProvider(pub Vec<Box<dyn Resource>>);
 
@@ -68,7 +68,8 @@ impl Provider for WriteOnlyProvider {
     }
 }
 
-/// It knows nothing of what Terraform stores: it says in `seen` which place it saw, and fails without one.
+/// A fake resource that does not know what Terraform stores. It reports the `place` argument that it received in the
+/// attribute `seen`, and fails without one.
 pub(crate) struct TenantResource;
 
 fn describe_place(block: &Value) -> String {

@@ -124,7 +124,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
         entries
     };
     let own_key = |of: &Sshd| ("private_key_file", path_value(of.path("user")));
-    // The first run: any key is believed, and what is to be pinned is known.
+    // The first run: any key is accepted, and what is to be pinned is known.
     let host = connect(
         &connections(ssh_attributes(&at, place(bastion.port, vec![own_key(&bastion)]))),
         &server_model(&at, None),
@@ -159,9 +159,9 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     connect(&both, &server_model(&at, None)).await.expect("accept_new");
     assert!(connect(&both, &server_model(&at, Some(pin.clone()))).await.is_err());
     // A configured key wins. A bastion at another address counts as a different one.
-    let said = vec![own_key(&bastion), ("host_key", bastion.host_key_line("ed25519").into())];
+    let output = vec![own_key(&bastion), ("host_key", bastion.host_key_line("ed25519").into())];
     connect(
-        &connections(ssh_attributes(&at, place(port, said))),
+        &connections(ssh_attributes(&at, place(port, output))),
         &server_model(&at, Some(pin.clone())),
     )
     .await
@@ -171,7 +171,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     connect(&connections(entries), &server_model(&at, Some(pin)))
         .await
         .expect("another bastion");
-    // A pin that can't be read pins nothing, and is told.
+    // A pin that can't be read pins nothing, and is reported.
     let error = connect(
         &connections(another()),
         &server_model(&at, Some(bastion.host_key_line("ed25519"))),

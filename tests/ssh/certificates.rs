@@ -7,15 +7,16 @@ use terraform_provider_etcd::host::HostKeyPolicy;
 use crate::connect;
 use crate::sshd::{Sshd, make_key, run_checked};
 
-/// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` are replaced with the keys.
+/// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known`
+/// are replaced with the keys.
 async fn connect_to_signed_host(kind: &str, options: &str, known: &str) -> Result<(), String> {
     connect_with_sshd_option("", kind, options, known).await
 }
 
-/// The same with a further line in the server's configuration.
+/// Like [`connect_to_signed_host`], with `further` as an extra line in the server's configuration.
 async fn connect_with_sshd_option(further: &str, kind: &str, options: &str, known: &str) -> Result<(), String> {
-    let folder = tempfile::tempdir().expect("a folder");
-    let at = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| dir.path().join(name);
     let read = |name: &str| std::fs::read_to_string(at(name)).expect("read");
     make_key(&at("authority"), kind, "");
     make_key(&at("host"), kind, "");

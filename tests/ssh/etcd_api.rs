@@ -27,7 +27,7 @@ fn etcd_binaries() -> Vec<PathBuf> {
         .map(|version| version.path().join("etcd"));
     let installed = std::env::var_os("PATH").unwrap_or_default();
     let installed = std::env::split_paths(&installed)
-        .map(|folder| folder.join("etcd"))
+        .map(|dir| dir.join("etcd"))
         .collect::<Vec<_>>();
     cached.chain(installed).filter(|path| path.is_file()).collect()
 }
@@ -38,12 +38,12 @@ struct TestCa {
 }
 
 impl TestCa {
-    fn new(folder: &Path, name: &str) -> Self {
+    fn new(dir: &Path, name: &str) -> Self {
         let cluster: ClusterName = name.parse().expect("a name");
         let ca = Ca::generate(&cluster, CaPurpose::Clients, OffsetDateTime::now_utc()).expect("an authority");
         Self {
             ca,
-            dir: folder.to_owned(),
+            dir: dir.to_owned(),
         }
     }
 
@@ -53,7 +53,7 @@ impl TestCa {
             .expect("a certificate")
     }
 
-    /// Writes what a member shows, and returns the flags for it.
+    /// Writes a member's certificate, key and CA to files, and returns the etcd flags that use them.
     fn server_flags(&self) -> Vec<String> {
         let request = LeafRequest {
             dns_names: vec!["a1.main.test".to_owned(), "localhost".to_owned()],
@@ -92,7 +92,7 @@ struct EtcdProcess {
 }
 
 impl EtcdProcess {
-    fn start(binary: &Path, folder: &Path, flags: &[String]) -> Self {
+    fn start(binary: &Path, dir: &Path, flags: &[String]) -> Self {
         let (client_port, peer_port) = (free_port(), free_port());
         let scheme = if flags.is_empty() { "http" } else { "https" };
         let client = format!("{scheme}://127.0.0.1:{client_port}");
@@ -101,7 +101,7 @@ impl EtcdProcess {
             .args(["--name=a1", "--logger=zap", "--log-outputs=stderr"])
             .arg(format!(
                 "--data-dir={}",
-                folder.join(format!("data-{client_port}")).display()
+                dir.join(format!("data-{client_port}")).display()
             ))
             .args([
                 format!("--listen-client-urls={client}"),
@@ -114,7 +114,7 @@ impl EtcdProcess {
             .arg(format!("--initial-cluster=a1={peer}"))
             .args(flags)
             .stdin(Stdio::null())
-            .stderr(std::fs::File::create(folder.join("etcd.log")).expect("written"))
+            .stderr(std::fs::File::create(dir.join("etcd.log")).expect("written"))
             .spawn()
             .expect("etcd starts");
         Self {
@@ -176,11 +176,11 @@ async fn a_member_responds_through_the_tunnel() {
 }
 
 async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
-    let folder = server.dir.path();
-    let authority = TestCa::new(folder, "main");
-    let stranger = TestCa::new(folder, "other");
-    let mut etcd = EtcdProcess::start(binary, folder, &authority.server_flags());
-    let api = connect_when_ready(host, &etcd.target(Some(authority.client_tls_material(&authority)))).await;
+    let dir = server.dir.path();
+    let ca = TestCa::new(dir, "main");
+    let stranger = TestCa::new(dir, "other");
+    let mut etcd = EtcdProcess::start(binary, dir, &ca.server_flags());
+    let api = connect_when_ready(host, &etcd.target(Some(ca.client_tls_material(&ca)))).await;
 
     let status = api.status(API_TIMEOUT).await.expect("a status");
     assert!(
@@ -208,8 +208,7 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
         "{error}"
     );
 
-    let pages =
-        HttpPageClient::new(host, &etcd.target(Some(authority.client_tls_material(&authority)))).expect("pages");
+    let pages = HttpPageClient::new(host, &etcd.target(Some(ca.client_tls_material(&ca)))).expect("pages");
     pages.connect(API_TIMEOUT).await.expect("connected");
     let metrics = Metrics::parse(&pages.get("/metrics", API_TIMEOUT).await.expect("metrics"));
     assert!(
@@ -235,20 +234,20 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
     assert!(matches!(pages.get("/nothing", API_TIMEOUT).await, Err(ApiError::Rejected { code, .. }) if code == "404"));
 
     // Trust, each way round.
-    let ours_unknown = etcd.target(Some(stranger.client_tls_material(&authority)));
+    let ours_unknown = etcd.target(Some(stranger.client_tls_material(&ca)));
     let error = match MemberApi::connect(host, &ours_unknown, API_TIMEOUT).await {
         Ok(api) => api.status(API_TIMEOUT).await.expect_err("refused"),
         Err(error) => error,
     };
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
-    let theirs_unknown = etcd.target(Some(authority.client_tls_material(&stranger)));
+    let theirs_unknown = etcd.target(Some(ca.client_tls_material(&stranger)));
     let error = MemberApi::connect(host, &theirs_unknown, API_TIMEOUT)
         .await
         .expect_err("unknown authority");
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
     let named = ApiTarget {
         server_name: "b1.main.test".to_owned(),
-        ..etcd.target(Some(authority.client_tls_material(&authority)))
+        ..etcd.target(Some(ca.client_tls_material(&ca)))
     };
     let error = MemberApi::connect(host, &named, API_TIMEOUT)
         .await
@@ -273,7 +272,7 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
     assert!(matches!(error, ApiError::Unreachable { .. }), "{error:?}");
 
     // Without TLS, and in two members of which one never comes: no leader.
-    let plain = EtcdProcess::start(binary, folder, &[]);
+    let plain = EtcdProcess::start(binary, dir, &[]);
     connect_when_ready(host, &plain.target(None))
         .await
         .status(API_TIMEOUT)

@@ -1,4 +1,4 @@
-//! Getting in: host keys, credentials, root.
+//! Logging in: host keys, credentials, and becoming root.
 
 use std::time::{Duration, Instant};
 
@@ -117,7 +117,7 @@ async fn each_kind_of_credential_logs_in_or_explains_its_failure() {
         passphrase: None,
         certificates: Vec::new(),
     }];
-    // No waiting makes a text a key: the patience for new machines does not apply.
+    // No waiting makes a text a key: the retries for new machines do not apply.
     let began = Instant::now();
     let patient = ConnectOptions {
         timeout: Duration::from_secs(60),
@@ -234,7 +234,7 @@ async fn a_user_becomes_root_as_far_as_sudoers_allows() {
     );
 }
 
-/// Every cloud image answers root so, and `root` is the default.
+/// Every cloud image responds to a root login with a forced command, and `root` is the default user.
 #[tokio::test]
 async fn the_output_of_a_forced_command_is_reported() {
     let advice = "Please login as the user \"ubuntu\" rather than the user \"root\".";
@@ -286,7 +286,7 @@ async fn a_connection_is_retried_while_a_machine_boots() {
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
 }
 
-/// The server trusts an authority and no key, so that only a certificate is good for it.
+/// The server trusts a CA and no key, so that it accepts only a certificate.
 #[tokio::test]
 async fn a_certificate_in_an_agent_logs_in() {
     let server = Sshd::start("TrustedUserCAKeys FOLDER/authority.pub\nAuthorizedKeysFile none");
@@ -299,8 +299,8 @@ async fn a_certificate_in_an_agent_logs_in() {
             if certified {
                 sign_user_key(&server.path("authority"), &key, "root");
             }
-            let folder = tempfile::tempdir().expect("a folder");
-            let agent = Agent::start(folder.path(), std::slice::from_ref(&key));
+            let dir = tempfile::tempdir().expect("a folder");
+            let agent = Agent::start(dir.path(), std::slice::from_ref(&key));
             target.credentials = vec![Credential::Agent {
                 preferred_keys: Vec::new(),
                 socket: Some(agent.socket.clone()),

@@ -97,10 +97,10 @@ async fn scripts_run_in_order_and_failures_are_reported() {
 async fn no_script_secret_is_in_the_process_list() {
     let server = Sshd::start("");
     let host = connect(&server.target()).await.expect("connected");
-    let seen = Script::new("looking")
+    let observed = Script::new("looking")
         .set("password", "hunter2hunter2")
         .line("cat /proc/*/cmdline /proc/*/environ 2>/dev/null | tr '\\0' ' ' | grep -c '[h]unter2' || :");
-    assert_eq!(host.run_checked(&seen).await.expect("it runs").stdout.trim(), "0");
+    assert_eq!(host.run_checked(&observed).await.expect("it runs").stdout.trim(), "0");
 }
 
 fn upload_of(server: &Sshd, name: &str, bytes: &[u8]) -> Upload {
@@ -115,7 +115,7 @@ fn upload_of(server: &Sshd, name: &str, bytes: &[u8]) -> Upload {
     }
 }
 
-/// As hardening guides have it: the connection's one session is that of the root shell.
+/// The server allows one session for each connection, as hardening guides advise, and the root shell uses it.
 #[tokio::test]
 async fn an_upload_needs_no_second_session() {
     let server = Sshd::start("MaxSessions 1");
@@ -144,10 +144,10 @@ async fn uploads_are_installed_and_their_failures_reported() {
     let upload = upload_of(&server, "big", &bytes);
     let started = Instant::now();
     let script = Script::new("meanwhile").line("echo hello");
-    let (sent, said) = tokio::join!(host.upload(&upload), host.run_checked(&script));
+    let (sent, output) = tokio::join!(host.upload(&upload), host.run_checked(&script));
     eprintln!("30 MB in {:?}", started.elapsed());
     assert_eq!(sent.expect("sent"), UploadOutcome::Sent { bytes: 30_000_000 });
-    assert_eq!(said.expect("it runs").stdout, "hello\n");
+    assert_eq!(output.expect("it runs").stdout, "hello\n");
     assert!(std::fs::read(&upload.remote_path).expect("there") == bytes);
     assert_eq!(host.upload(&upload).await.expect("seen"), UploadOutcome::AlreadyPresent);
     let wrong = Upload {
@@ -220,7 +220,7 @@ async fn a_connection_goes_through_chained_bastions() {
     );
 }
 
-/// Waits until a script has made the file; how long that takes is no verdict.
+/// Waits until a script has created the file. No test depends on how long that takes.
 async fn wait_for_file(file: &Path) {
     let begun = Instant::now();
     while !file.exists() {
@@ -325,7 +325,7 @@ fn processor_ticks() -> u64 {
         .sum()
 }
 
-/// In a process of its own, since it measures what the process costs.
+/// Runs its check in a separate process, since it measures the processor time of the whole process.
 #[test]
 fn waiting_costs_nothing() {
     let this = std::env::current_exe().expect("this test");
@@ -360,7 +360,7 @@ async fn processor_time_of_waiting() {
     assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
 
-/// In a process of its own, since it takes all descriptors.
+/// Runs its check in a separate process, since it uses up all file descriptors.
 #[test]
 fn a_channel_needs_no_more_descriptors_than_its_two_ends() {
     let this = std::env::current_exe().expect("this test");

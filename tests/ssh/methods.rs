@@ -32,7 +32,7 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
             ..server.target()
         };
         for target in [server.target(), through] {
-            // It is not tried again: another answer is not to be expected.
+            // It is not tried again: another response is not to be expected.
             let options = ConnectOptions {
                 retry: true,
                 ..ConnectOptions::default()
@@ -43,8 +43,8 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
                 matches!(error, ConnectError::NoCommonAlgorithm { .. }) && !text.contains('\n'),
                 "{configuration}: {text}"
             );
-            let said = format!("no {kind} in common: the server offers {offered}");
-            assert!(text.contains(&said), "{configuration}: {text}");
+            let output = format!("no {kind} in common: the server offers {offered}");
+            assert!(text.contains(&output), "{configuration}: {text}");
         }
         assert!(!server.has_logged(&["userauth-request"]), "{configuration}");
     }
@@ -71,7 +71,7 @@ async fn every_supported_algorithm_works() {
     }
 }
 
-/// The lists that a client offers, by their kind.
+/// The algorithm lists that the provider offers in its handshake, by their kind.
 async fn offered_algorithms() -> BTreeMap<&'static str, String> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let mut target = Sshd::start("").target();

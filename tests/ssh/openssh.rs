@@ -11,7 +11,7 @@ use terraform_provider_etcd::plugin::value::{Value, from_value};
 use crate::sshd::{Agent, Sshd, add_key_with_passphrase, make_key, sign_user_key};
 use crate::{hosts, run_line};
 
-/// A folder with a configuration.
+/// An OpenSSH client configuration in a temporary directory.
 struct Configuration {
     dir: tempfile::TempDir,
     text: String,
@@ -25,7 +25,7 @@ impl Configuration {
         }
     }
 
-    /// Has a name lead to a server, with the server's own key.
+    /// Adds a `Host` entry `name` for the server, with its keys and the `further` lines.
     fn with_host(mut self, name: &str, server: &Sshd, further: &str) -> Self {
         let known = server.known_hosts("HOST KEY");
         let key = server.path("user");
@@ -81,11 +81,12 @@ async fn a_host_alias_connects_over_two_jump_hosts_with_a_key_for_each() {
     assert!(!one.connection_pids().is_empty() && !two.connection_pids().is_empty());
 }
 
-/// Only the machine before the server is pinned. So the first key of one behind it is not believed, run after run.
+/// Only the bastion next to the server is pinned. So the unknown key of a further bastion is not accepted, since that
+/// would happen again in every run.
 #[test]
 fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("config");
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("config");
     std::fs::write(&file, "Host jump\n  ProxyJump outer\n").expect("written");
     let ssh: SshConfig = from_value(&Value::object([
         ("config_file", file.display().to_string().into()),
@@ -144,7 +145,7 @@ async fn the_host_key_is_looked_up_by_its_alias() {
     }
 }
 
-/// The server trusts an authority and no key.
+/// The server trusts a CA and no key.
 #[tokio::test]
 async fn a_certificate_beside_a_key_logs_in() {
     let server = Sshd::start("TrustedUserCAKeys FOLDER/authority.pub\nAuthorizedKeysFile none");
@@ -194,15 +195,15 @@ async fn included_files_and_matches_name_agents_and_certificates() {
     sign_user_key(&server.path("authority"), &server.path("signed"), "root");
     std::fs::rename(server.path("signed-cert.pub"), server.path("elsewhere")).expect("renamed");
     let _agent = Agent::start(server.dir.path(), &[server.path("user")]);
-    let (folder, known) = (server.dir.path().display(), server.known_hosts("HOST KEY"));
+    let (dir, known) = (server.dir.path().display(), server.known_hosts("HOST KEY"));
     let matches = format!(
-        "Match originalhost agent\n IdentityAgent {folder}/agent\nMatch originalhost certificate\n IdentityFile {folder}/signed\n CertificateFile {folder}/elsewhere\n\
+        "Match originalhost agent\n IdentityAgent {dir}/agent\nMatch originalhost certificate\n IdentityFile {dir}/signed\n CertificateFile {dir}/elsewhere\n\
          Match all\n HostName 127.0.0.1\n Port {}\n User root\n UserKnownHostsFile {}\n",
         server.port,
         known.display()
     );
     std::fs::write(server.path("included"), matches).expect("written");
-    std::fs::write(server.path("client"), format!("Include {folder}/included\n")).expect("written");
+    std::fs::write(server.path("client"), format!("Include {dir}/included\n")).expect("written");
     for (name, opens) in [("agent", true), ("certificate", true), ("other", false)] {
         assert_eq!(
             connect(&target(&server.path("client"), name).expect("understood"))

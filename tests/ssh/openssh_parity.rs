@@ -9,14 +9,15 @@ use terraform_provider_etcd::plugin::value::{Value, from_value};
 use crate::connect;
 use crate::sshd::{Agent, Sshd, make_key, run_checked, sign_user_key};
 
-/// A server that lets in the key `right` and the certificates of `authority`, and a folder with files for the client.
+/// A server that accepts the key `right` and the certificates of the CA `authority`, and a directory with files for the
+/// client.
 struct LoginFixture {
     server: Sshd,
     _agent: Agent,
 }
 
 impl LoginFixture {
-    /// The agent has eight wrong keys, and then these.
+    /// Starts the server, and an agent that has eight wrong keys followed by those in `in_agent`.
     fn new(in_agent: &[&str]) -> Self {
         let server = Sshd::start("TrustedUserCAKeys FOLDER/authority.pub");
         let at = |name: &str| server.path(name);
@@ -65,7 +66,8 @@ impl LoginFixture {
         Self { server, _agent }
     }
 
-    /// `lines` come first, and so win. `@` is the folder.
+    /// The target for an SSH configuration that begins with `lines`, which therefore win. `@` in them means the
+    /// fixture's directory.
     fn target(&self, lines: &str, checking: &str) -> Target {
         let text = format!(
             "{}\nHostName 127.0.0.1\nPort {}\nUser root\nIdentityAgent @/agent\nUserKnownHostsFile @/known_hosts\nGlobalKnownHostsFile none\n",
@@ -83,7 +85,8 @@ impl LoginFixture {
             .expect("understood")
     }
 
-    /// Whether ssh logs in, and what the provider says if it does not.
+    /// Logs in with OpenSSH and with the provider, using the same configuration. Returns whether OpenSSH succeeded, and
+    /// the provider's result.
     async fn log_in_with_both_clients(&self, lines: &str) -> (bool, Result<(), String>) {
         let ours = connect(&self.target(lines, "strict")).await;
         let mut ssh = Command::new("ssh");
@@ -159,7 +162,7 @@ async fn where_ssh_fails_the_error_names_the_cause() {
         let (theirs, ours) = place.log_in_with_both_clients(lines).await;
         let error = ours.expect_err(lines);
         assert!(!theirs && error.contains(words), "{lines}: {error}");
-        // sshd answers five refusals, and ends the connection at the sixth.
+        // sshd sends five refusals, and ends the connection at the sixth.
         assert!(error.matches("refused by the server").count() <= 5, "{lines}: {error}");
     }
 }

@@ -6,10 +6,10 @@ use std::process::{Command, Output, Stdio};
 use terraform_provider_etcd::host::Sudo;
 use terraform_provider_etcd::host::framing::{Frame, ScriptStdin, root_shell_command};
 
-/// The root shell's answer under these rules for doas, in a mount namespace that hides sudo.
+/// The output of the root shell under these `rules` for doas, in a mount namespace that hides sudo.
 fn root_shell_output(rules: &str) -> Output {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("doas.conf");
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("doas.conf");
     std::fs::write(&file, rules).expect("written");
     let hidden = "for sudo in /usr/bin/sudo /bin/sudo; do [ ! -e $sudo ] || mount --bind /dev/null $sudo; done; \
                   touch /etc/doas.conf; mount --bind \"$0\" /etc/doas.conf; exec setpriv --reuid 65534 --regid 65534 --clear-groups sh -c \"$1\"";
@@ -33,11 +33,11 @@ fn root_shell_output(rules: &str) -> Output {
 #[test]
 fn doas_gives_root_where_there_is_no_sudo() {
     let allowed = root_shell_output("permit nopass nobody as root\n");
-    let said = String::from_utf8_lossy(&allowed.stdout);
-    assert!(said.lines().any(|line| line == "0"), "{allowed:?}");
+    let output = String::from_utf8_lossy(&allowed.stdout);
+    assert!(output.lines().any(|line| line == "0"), "{allowed:?}");
     for rules in ["permit nobody as root\n", "deny nobody\n"] {
         let refused = root_shell_output(rules);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(said.contains("doas: ") && refused.stdout.is_empty(), "{refused:?}");
+        let output = String::from_utf8_lossy(&refused.stderr);
+        assert!(output.contains("doas: ") && refused.stdout.is_empty(), "{refused:?}");
     }
 }

@@ -6,7 +6,7 @@ use terraform_provider_etcd::plugin::value::{Value, from_value};
 use crate::connect;
 use crate::sshd::Sshd;
 
-/// Logs in with these attributes of `ssh`. The others are right.
+/// Logs in with `attribute` of `ssh` set to `value`. The other attributes are correct.
 async fn log_in(server: &Sshd, attribute: &str, value: String) -> Result<(), String> {
     let known = server.known_hosts("HOST KEY").display().to_string();
     let mut ssh = Value::object([

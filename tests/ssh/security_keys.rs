@@ -1,4 +1,5 @@
-//! FIDO keys. An agent of the test's plays the device, and a real SSH server checks its signatures (OpenSSH's `PROTOCOL.u2f`).
+//! FIDO keys. An agent of the test's plays the device, and a real SSH server checks its signatures (OpenSSH's
+//! `PROTOCOL.u2f`).
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -11,7 +12,7 @@ use crate::sshd::Sshd;
 use crate::{connect, run_line};
 
 const ALGORITHM: &[u8] = b"sk-ssh-ed25519@openssh.com";
-/// The user has touched it, for the seventh time.
+/// The flags and the counter of a FIDO signature: the user has touched the device, for the seventh time.
 const FLAGS_AND_COUNTER: [u8; 5] = [1, 0, 0, 0, 7];
 
 fn encode_ssh_strings(all: &[&[u8]]) -> Vec<u8> {
@@ -33,7 +34,7 @@ fn serve_agent_client(mut client: UnixStream) -> std::io::Result<()> {
         client.read_exact(&mut length)?;
         let mut request = vec![0; u32::from_be_bytes(length) as usize];
         client.read_exact(&mut request)?;
-        let answer = if request == [11] {
+        let response = if request == [11] {
             [vec![12, 0, 0, 0, 1], encode_ssh_strings(&[&public, b"token"])].concat()
         } else {
             let data = &request[9 + public.len()..request.len() - 4];
@@ -46,7 +47,7 @@ fn serve_agent_client(mut client: UnixStream) -> std::io::Result<()> {
             .concat();
             [vec![14], encode_ssh_strings(&[&signature])].concat()
         };
-        client.write_all(&encode_ssh_strings(&[&answer]))?;
+        client.write_all(&encode_ssh_strings(&[&response]))?;
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::host::{Credential, HostKeyPolicy, Secret, Target};
 
-/// A running server. Ends with its value.
+/// A running sshd, which is killed when this value is dropped.
 pub(crate) struct Sshd {
     child: Child,
     pub dir: tempfile::TempDir,
@@ -35,12 +35,12 @@ pub(crate) fn make_key(path: &Path, kind: &str, passphrase: &str) {
     );
 }
 
-/// Signs a key with an authority's, for a user. `ssh-add` takes the certificate along with the key.
-pub(crate) fn sign_user_key(authority: &Path, key: &Path, user: &str) {
+/// Signs a key with a CA, for a user. `ssh-add` takes the certificate along with the key.
+pub(crate) fn sign_user_key(ca: &Path, key: &Path, user: &str) {
     run_checked(
         Command::new("ssh-keygen")
             .args(["-q", "-I", "test", "-n", user, "-s"])
-            .arg(authority)
+            .arg(ca)
             .arg(key.with_extension("pub")),
     );
 }
@@ -51,7 +51,8 @@ pub(crate) fn free_port() -> u16 {
 }
 
 impl Sshd {
-    /// Starts a server with two host keys, one user key, and further lines of configuration, which come first and so win.
+    /// Starts a server with two host keys, one user key, and further lines of configuration, which come first and so
+    /// win.
     pub(crate) fn start(configuration: &str) -> Self {
         Self::on_port(free_port(), configuration)
     }
@@ -107,14 +108,15 @@ impl Sshd {
         fs::read_to_string(self.path(name)).expect("readable")
     }
 
-    /// Whether a line of its log has all of these words.
+    /// Whether a line of the server's log contains all of `words`.
     pub(crate) fn has_logged(&self, words: &[&str]) -> bool {
         self.read("log")
             .lines()
             .any(|line| words.iter().all(|word| line.contains(word)))
     }
 
-    /// A known_hosts file with these lines; `HOST` is this server's place, `KEY` its host key.
+    /// Writes a known_hosts file with these lines, and returns its path. `HOST` is replaced with this server's address
+    /// and port, and `KEY` with its host key.
     pub(crate) fn known_hosts(&self, lines: &str) -> PathBuf {
         let path = self.path("known_hosts");
         let text = lines
@@ -124,7 +126,7 @@ impl Sshd {
         path
     }
 
-    /// `ssh-ed25519 AAAA…`.
+    /// The server's public host key of this kind, such as `ssh-ed25519 AAAA…`.
     pub(crate) fn host_key_line(&self, kind: &str) -> String {
         self.read(&format!("host_{kind}.pub"))
             .split_ascii_whitespace()
@@ -133,7 +135,7 @@ impl Sshd {
             .join(" ")
     }
 
-    /// As OpenSSH prints it.
+    /// The fingerprint of the server's host key of this kind, as OpenSSH prints it.
     pub(crate) fn fingerprint(&self, kind: &str) -> String {
         let printed = run_checked(
             Command::new("ssh-keygen")
@@ -162,7 +164,7 @@ impl Sshd {
         }
     }
 
-    /// Root, with the right key and the right host key.
+    /// A target that logs in to this server as root, with the right user key and the right host key.
     pub(crate) fn target(&self) -> Target {
         let mut target = Target::new("127.0.0.1", "root", self.pinned_host_key_policy());
         target.port = self.port;
@@ -175,12 +177,12 @@ impl Sshd {
         self.signal_connections("-9");
     }
 
-    /// Makes every connection's process silent, as a machine that froze is.
+    /// Stops every connection's process with SIGSTOP, which simulates a frozen machine.
     pub(crate) fn freeze_connections(&self) {
         self.signal_connections("-STOP");
     }
 
-    /// The processes of the connections that there are.
+    /// The process IDs of the server's open connections.
     pub(crate) fn connection_pids(&self) -> Vec<String> {
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap_or_default();
         children.split_ascii_whitespace().map(str::to_owned).collect()
@@ -202,7 +204,7 @@ impl Drop for Sshd {
     }
 }
 
-/// A user of this machine with a password, removed with its value.
+/// A user account of this machine with a password, which is removed when this value is dropped.
 pub(crate) struct User {
     pub name: String,
     sudoers_file: PathBuf,
@@ -211,7 +213,7 @@ pub(crate) struct User {
 pub(crate) const PASSWORD: &str = "correct 'horse' $battery";
 
 impl User {
-    /// `sudoers` follows the name in the sudoers file; nothing: no rights.
+    /// Creates the user, with `sudoers` as its rules for sudo. An empty string gives it no sudo rights.
     pub(crate) fn create(name: &str, sudoers: &str) -> Self {
         let name = format!("etcdtest{name}{}", std::process::id());
         let _ = Command::new("userdel").args(["-f", &name]).output();
@@ -256,16 +258,16 @@ pub(crate) fn add_key_with_passphrase(server: &Sshd, name: &str, kind: &str, pas
     server.read(name)
 }
 
-/// A running ssh-agent with keys. Ends with its value.
+/// A running ssh-agent with keys, which is killed when this value is dropped.
 pub(crate) struct Agent {
     child: Child,
     pub socket: PathBuf,
 }
 
 impl Agent {
-    /// With these private keys, in this order.
-    pub(crate) fn start(folder: &Path, keys: &[PathBuf]) -> Self {
-        let socket = folder.join("agent");
+    /// Starts an agent and adds these private keys, in this order.
+    pub(crate) fn start(dir: &Path, keys: &[PathBuf]) -> Self {
+        let socket = dir.join("agent");
         let child = Command::new("ssh-agent")
             .args(["-D", "-a"])
             .arg(&socket)

@@ -1,4 +1,5 @@
-//! Which machines are believed, and what is offered to them: revoked keys, lines that can't be read, the keys of an agent.
+//! Which machines are trusted, and what is offered to them: revoked keys, lines that can't be read, and the keys of an
+//! agent.
 
 use std::path::PathBuf;
 
@@ -118,7 +119,8 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
         }
     }
     assert_nothing_was_offered(&server);
-    // A file that is there and can't be read may revoke as well. The test uses a folder, since root can read every file.
+    // A file that is there and can't be read may revoke as well. The test uses a directory, since root can read every
+    // file.
     let target = with_host_key_policy(
         &server.target(),
         server.dir.path().to_owned(),

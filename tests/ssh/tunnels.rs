@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::sshd::{Sshd, free_port};
 use crate::{connect, run_line};
 
-/// Listens at a port of the loopback address, and does this with each connection.
+/// Listens at a loopback port, calls `handle` for each connection, and returns the port.
 async fn serve<F>(handle: impl Fn(TcpStream) -> F + Send + 'static) -> u16
 where
     F: Future<Output = ()> + Send + 'static,
@@ -77,7 +77,7 @@ async fn tunnels_and_scripts_share_a_connection_concurrently() {
 async fn tunnels_work_without_tcp_forwarding() {
     let server = Sshd::start("AllowTcpForwarding no");
     let host = connect(&server.target()).await.expect("connected");
-    // It closes each connection when it has answered.
+    // It closes each connection when it has responded.
     let port = serve(|mut stream| async move {
         let mut bytes = vec![0; 1_000_000];
         stream.read_exact(&mut bytes).await.expect("read");
@@ -104,7 +104,7 @@ async fn tunnels_work_without_tcp_forwarding() {
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
-/// Each connection takes a session there, and each member of a cluster asks all others.
+/// Without forwarding, each tunnel takes an SSH session, and each member of a cluster queries all others.
 #[tokio::test]
 async fn connections_without_forwarding_outnumber_the_sessions() {
     let server = Sshd::start("AllowTcpForwarding no\nMaxSessions 4");
@@ -122,13 +122,13 @@ async fn connections_without_forwarding_outnumber_the_sessions() {
     assert_eq!(run_line(&host, "echo alive").await, "alive");
 }
 
-/// libssh2 loses the answer to a request if it reads the answer to another channel's request first.
+/// libssh2 loses the response to a request if it reads the response to another channel's request first.
 #[tokio::test]
 async fn many_commands_start_at_once() {
     let server = Sshd::start("AllowTcpForwarding no");
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
-    // The first one tells that the server forwards nothing.
+    // The first one shows that the server forwards nothing.
     drop(host.open_tunnel("127.0.0.1", port).await.expect("a connection"));
     let there_and_back = async || {
         let mut connection = host.open_tunnel("127.0.0.1", port).await.expect("a connection");
@@ -157,7 +157,7 @@ async fn received_tunnel_data_is_delivered_without_delay() {
     }
     for _ in 0..3000 {
         talking.write_all(b"?").await.expect("sent");
-        let answer = tokio::time::timeout(Duration::from_secs(5), talking.read_u8()).await;
-        assert_eq!(answer.expect("answered in time").expect("an answer"), b'?');
+        let response = tokio::time::timeout(Duration::from_secs(5), talking.read_u8()).await;
+        assert_eq!(response.expect("answered in time").expect("an answer"), b'?');
     }
 }

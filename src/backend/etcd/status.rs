@@ -1,4 +1,5 @@
-//! A look at one server and its member. A late answer is left out, and the reason is recorded.
+//! Observes one server and its member for the cluster status. A response that is too late is left out, and the reason
+//! is recorded.
 
 pub(crate) mod snapshots;
 
@@ -32,9 +33,9 @@ use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::{ports, round_trips};
 use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_file};
 
-/// How far back rejected connections are counted.
+/// The period before the observation in which rejected peer connections are counted.
 const REJECTED_CONNECTIONS_WINDOW: Duration = Duration::from_secs(600);
-/// How long a question that needs a quorum may take.
+/// The timeout for a query that needs a quorum.
 const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     include_str!("status/look.sh"),
@@ -53,9 +54,9 @@ pub(crate) struct StatusObservation {
     pub server_error: Option<String>,
     /// The results of the script on the server.
     pub server: ServerStatus,
-    /// Why etcd could not be asked.
+    /// Why the status request to etcd failed.
     pub status_error: Option<String>,
-    /// The member's answer to a status request.
+    /// The member's response to a status request.
     pub status: Option<Status>,
     /// The alarms of the whole cluster, by member ID.
     pub alarms: BTreeSet<(u64, Alarm)>,
@@ -63,22 +64,22 @@ pub(crate) struct StatusObservation {
     pub quorum_read_error: Option<String>,
     /// Whether a quorum confirmed a read.
     pub quorum_confirmed_read: bool,
-    /// Whether reads through it pass, and writes do not.
+    /// Whether reads through this member succeed while writes hang.
     pub writes_hang_while_reads_work: bool,
-    /// Its API, if it answered.
+    /// The connection to the member's API, if the member responded.
     pub api: Option<ResponsiveApi>,
-    /// The finding that the members hold different data. One look has it for all.
+    /// The finding that the members hold different data. Only one of the cluster's observations has it.
     pub data_divergence: Option<String>,
-    /// The member list as it has it.
+    /// The member list as this member reports it.
     pub member_list: Option<Vec<Member>>,
     pub metrics: Option<Metrics>,
-    /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
+    /// The durations of the member's log fsyncs during this observation, or since its start if there were too few.
     pub fsync_stats: Option<FsyncStats>,
     /// The results of connecting from the server to each peer just now.
     pub peer_dial_results: BTreeMap<String, DialResult>,
 }
 
-/// The API of a member that has answered.
+/// The API connection of a member that has responded.
 pub(crate) struct ResponsiveApi(crate::etcd::api::MemberApi);
 
 impl std::fmt::Debug for ResponsiveApi {
@@ -87,21 +88,23 @@ impl std::fmt::Debug for ResponsiveApi {
     }
 }
 
-/// Notes whether the members hold different data. That costs a round trip only if their revisions differ.
-pub(crate) async fn record_data_divergence(cluster: &str, looks: &mut BTreeMap<ServerName, StatusObservation>) {
+/// Checks whether the members hold different data, and records that in one of the observations. This costs a round trip
+/// only if their revisions differ.
+pub(crate) async fn record_data_divergence(cluster: &str, observations: &mut BTreeMap<ServerName, StatusObservation>) {
     let asked = |(name, look): (&ServerName, &StatusObservation)| {
         Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
     };
-    let answers: Vec<data_comparison::RespondingMember> = looks.iter().filter_map(asked).collect();
-    let found = data_comparison::compare_revisions_only(&answers, cluster, Distribution::Etcd, looks.len()).await;
-    if let Some(look) = looks.values_mut().next() {
+    let responses: Vec<data_comparison::RespondingMember> = observations.iter().filter_map(asked).collect();
+    let found =
+        data_comparison::compare_revisions_only(&responses, cluster, Distribution::Etcd, observations.len()).await;
+    if let Some(look) = observations.values_mut().next() {
         look.data_divergence = found.map(|found| found.summary());
     }
 }
 
 impl StatusObservation {
-    /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
-    /// A list alone proves nothing: it may be older or newer than the status.
+    /// Whether this member is in a quorum under a leader other than `leader`, and its member list lacks `leader`, as
+    /// after `--force-new-cluster`. A list alone proves nothing: it may be older or newer than the status.
     pub(crate) fn has_separate_quorum_from(&self, leader: u64) -> bool {
         let follows_another = self.status.as_ref().is_some_and(|status| status.leader_id != leader);
         let members = self
@@ -112,16 +115,16 @@ impl StatusObservation {
     }
 }
 
-/// The look at a voter with whom most voters agree, by the rule of the survey.
+/// Returns the observation of a voter with which most voters agree, by the same rule as a survey.
 pub(crate) fn majority_observation<'a>(
     topology: &Topology,
-    looks: &'a BTreeMap<ServerName, StatusObservation>,
+    observations: &'a BTreeMap<ServerName, StatusObservation>,
 ) -> Option<&'a StatusObservation> {
-    let voters: Vec<(&ServerName, &StatusObservation)> = looks
+    let voters: Vec<(&ServerName, &StatusObservation)> = observations
         .iter()
         .filter(|(_, look)| look.status.as_ref().is_some_and(is_voter_with_leader))
         .collect();
-    let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
+    let responses = voters.iter().enumerate().filter_map(|(at, (name, look))| {
         let status = look.status.as_ref().filter(|_| look.quorum_confirmed_read)?;
         let (leader_id, members) = (status.leader_id, look.member_list.clone()?);
         let has_copied_data = detect_copied_data(
@@ -139,43 +142,44 @@ pub(crate) fn majority_observation<'a>(
             },
         ))
     });
-    let answers: BTreeMap<usize, VoterResponse> = answers.collect();
-    find_majority_response(&answers, voters.len()).map(|at| voters[at].1)
+    let responses: BTreeMap<usize, VoterResponse> = responses.collect();
+    find_majority_response(&responses, voters.len()).map(|at| voters[at].1)
 }
 
 /// Facts about a member that come from its server, not from etcd's API.
 #[derive(Debug, Default)]
 pub(crate) struct ServerStatus {
-    /// The state of its service, as systemd names it.
+    /// The state of the member's service, as systemd names it.
     pub service_state: String,
     /// Certificates in PEM by file name.
     pub certificates: BTreeMap<String, String>,
     borrowed_certificate: Option<BorrowedCertificate>,
-    /// Its clock against ours.
+    /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,
-    /// The addresses of the servers in its hosts file.
+    /// The address of each server in this server's hosts file, by server name.
     pub peer_addresses: BTreeMap<String, String>,
-    /// The DNS names of the addresses that may change.
+    /// The DNS names of the peers whose addresses may change, by server name.
     pub peer_dns_names: BTreeMap<String, String>,
-    /// Established connections to ports for peers.
+    /// The server's open TCP connections to peer ports.
     pub outgoing_connections: Vec<Socket>,
-    /// Established connections to its own port for peers.
+    /// The open TCP connections to the server's own peer port.
     pub incoming_connections: Vec<Socket>,
-    /// The addresses and ports of peers whose streams carry what they say.
+    /// The addresses and ports of the peers whose streams have recently delivered data.
     pub peers_with_live_streams: BTreeSet<String>,
     /// The kernel's round trips by address and port of the peer, in milliseconds.
     pub round_trips_ms: BTreeMap<String, f64>,
-    /// The least of them within the last minutes.
+    /// The shortest round trip to each peer within the last minutes, in milliseconds.
     pub min_round_trips_ms: BTreeMap<String, f64>,
-    /// How many packets it sent on all connections that come from an address, and how many of them were lost.
+    /// For each address that dials this server: how many packets the server sent on those connections, and how many of
+    /// them were lost.
     pub packets_sent_and_lost: BTreeMap<IpAddr, (u64, u64)>,
-    /// The election timeout in its configuration, in milliseconds.
+    /// The election timeout in the member's configuration, in milliseconds.
     pub election_timeout_ms: Option<u32>,
-    /// Ports of its member that another process has, and which, while the member does not run.
+    /// The member's ports that other processes have while it does not run, each with that process.
     pub ports_in_use: Vec<(u16, String)>,
-    /// Connections that etcd rejected at its port for peers: how many, from which address, and why.
+    /// The connections that etcd rejected on its peer port: how many, from which address, and why.
     pub rejected_connections: Vec<RejectedConnections>,
-    /// Snapshots that it takes by itself.
+    /// The state of the server's scheduled snapshots, if it has any.
     pub scheduled_snapshots: Option<ScheduledSnapshotsStatus>,
 }
 
@@ -193,7 +197,7 @@ pub(crate) struct RejectedConnections {
     pub error: String,
 }
 
-/// Looks at one server, for no longer than `within`.
+/// Observes one server and its member, for no longer than `within`.
 pub(crate) async fn observe_status(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -219,10 +223,10 @@ pub(crate) async fn observe_status(
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return look;
     };
-    let dialling = dial_peers(connections, cluster, topology, name, look.server.peer_addresses.clone());
+    let dialing = dial_peers(connections, cluster, topology, name, look.server.peer_addresses.clone());
     let asking = query_member(&etcd_client, name.as_str(), deadline, &mut look);
-    let (dialled, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialling), asking);
-    look.peer_dial_results = dialled.unwrap_or_default();
+    let (dialed, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialing), asking);
+    look.peer_dial_results = dialed.unwrap_or_default();
     if let Some(before) = &look.metrics {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
@@ -233,7 +237,8 @@ pub(crate) async fn observe_status(
     look
 }
 
-/// Dials every peer from the server, as its etcd does: a stale stream counts as active for minutes.
+/// Dials every peer from the server, at the addresses that its etcd uses. etcd's metrics are not enough, since a stale
+/// stream counts as active for minutes.
 async fn dial_peers(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -256,12 +261,13 @@ async fn dial_peers(
     }
 }
 
-/// All questions at once: one that etcd does not answer takes nothing from the others.
+/// Queries the member's status, member list, alarms and metrics, and records the results. The queries run in parallel,
+/// so one that hangs does not block the others.
 async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut StatusObservation) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let api = async {
         let (api, status) = etcd_client.query_status_until(name, deadline).await?;
-        // Without a quorum the last two are never answered.
+        // Without a quorum, the last two queries get no response.
         let within = left().min(QUORUM_QUERY_TIMEOUT);
         // etcd fails the reads that wait while the leader changes.
         let confirm = async {
@@ -287,7 +293,7 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
                 Err(WriteProbeError::ReadFailedToo(error)) => failed_read = failed_read.or(Some(error)),
                 Err(WriteProbeError::RequestRejected) => {}
             }
-            // A learner answers no such read.
+            // A learner serves no linearizable read.
             look.quorum_read_error = failed_read
                 .filter(|_| !status.is_learner)
                 .map(|error| error.to_string());
@@ -323,7 +329,7 @@ async fn observe_server(
     Ok(parse_server_status(&output, topology, own_port, clock::system_time()))
 }
 
-/// The part of the script that is the same for all servers.
+/// Returns the part of the status script that is the same for all servers.
 fn common_script(topology: &Topology) -> Script {
     let cluster = topology.cluster_name();
     let ports = topology.peer_ports();

@@ -1,4 +1,5 @@
-//! The way to the etcd in k3s: through the tunnel to a server's loopback, with the certificate that k3s has there for itself.
+//! Connects to k3s' embedded etcd through the tunnel to a server's loopback address, with k3s' own client certificate
+//! from a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,18 +20,19 @@ use crate::fleet::members::stale_connections::StaleConnectionCloser;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Secret};
 
-/// Where the etcd in k3s tells what it measures, without TLS, on the loopback address alone.
+/// The port on which k3s' etcd serves metrics, without TLS and only on the loopback address.
 const METRICS_PORT: u16 = 2381;
-/// Where it listens for its peers.
+/// The port on which k3s' etcd listens for its peers.
 pub(super) const PEER_PORT: u16 = ETCD_PORTS[1];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The certificate with which k3s on this server talks to etcd. `None` where it has none.
+/// Reads the certificate with which k3s on this server connects to its etcd. `None` if the server has none.
 pub async fn read_client_certificate(host: &Host) -> Option<TlsMaterial> {
     Some(read_certificate_and_running(host).await?.0)
 }
 
-/// The same, and whether k3s runs there.
+/// Reads k3s' client certificate for etcd from this server, and whether k3s runs there. `None` if the server has no
+/// certificate.
 async fn read_certificate_and_running(host: &Host) -> Option<(TlsMaterial, bool)> {
     let script = Script::new("reading k3s' certificate for etcd")
         .line("if service_runs k3s.service; then tell runs yes; fi")
@@ -46,7 +48,8 @@ async fn read_certificate_and_running(host: &Host) -> Option<(TlsMaterial, bool)
     Some((tls, output.value("runs").is_some()))
 }
 
-/// A certificate that has not ended, from `prefer` or another server. One where k3s runs comes first: after a restore, the stopped ones may have other CAs.
+/// Returns an unexpired client certificate for etcd from `prefer` or another server. Servers on which k3s runs come
+/// first: after a restore, the stopped ones may have other CAs.
 pub async fn borrow_certificate(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -61,11 +64,11 @@ pub async fn borrow_certificate(
             .await
             .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
     });
-    let lent = join_all(asked).await.into_iter().flatten();
-    Some(lent.min_by_key(|(_, runs)| !runs)?.0)
+    let borrowed = join_all(asked).await.into_iter().flatten();
+    Some(borrowed.min_by_key(|(_, runs)| !runs)?.0)
 }
 
-/// The etcd metrics of each of these servers that answers.
+/// Returns the etcd metrics of each of these servers that responds.
 pub async fn metrics_of(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -91,7 +94,7 @@ pub async fn metrics_of(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Closes stale connections, which could keep the members unhealthy. `names` are those of the servers by the IDs of their members.
+/// Closes stale peer connections, which could keep the members unhealthy. `names` maps member IDs to server names.
 pub async fn close_stale_connections(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -99,8 +102,8 @@ pub async fn close_stale_connections(
     names: &BTreeMap<u64, String>,
 ) {
     let Some(translation) = translation else { return };
-    // Everybody dials a member at its one address.
-    let dialled = |(from, lost): (String, ConnectedPeers)| {
+    // All peers dial a member at the same address.
+    let dialed = |(from, lost): (String, ConnectedPeers)| {
         let members = translation.member_addresses().iter();
         let lost = members.filter(|(name, _)| lost.contains(name.as_str()));
         let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEER_PORT).into());
@@ -119,7 +122,7 @@ pub async fn close_stale_connections(
             &disconnected_peers_by_member(&metrics_of(connections, cluster, &all).await),
             names,
         );
-        lost.into_iter().map(dialled).collect()
+        lost.into_iter().map(dialed).collect()
     };
     stale.close_all_unless_stopped(lost).await;
 }

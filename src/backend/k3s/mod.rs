@@ -1,4 +1,4 @@
-//! k3s with the etcd inside it: its cluster, its servers, and the ways to observe them.
+//! The backend for k3s with its embedded etcd: observes and changes its cluster and its servers.
 
 pub(crate) mod cluster;
 pub mod etcd_client;
@@ -18,12 +18,14 @@ const REMOVE_K3S_FUNCTIONS: Fragment = Fragment::functions(
 const BINARY_INFO_FUNCTIONS: Fragment =
     Fragment::functions(include_str!("program.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
 
-/// The folder for a cluster's files on its servers.
+/// Returns the directory for a k3s cluster's files on its servers.
 pub fn cluster_config_dir(cluster: &str) -> String {
     format!("/etc/etcd-k3s/{cluster}")
 }
 
-/// The shell functions `datastore_authority` and `trusts_former FOLDER`.
+/// The shell functions that detect a changed CA of k3s' external datastore: `datastore_authority` and
+/// `trusts_former FOLDER`.
 pub const DATASTORE_CA_FUNCTIONS: Fragment = Fragment::functions(include_str!("trust.sh"), &[]);
-/// The shell functions `tell_options`, `tell_join_token`, `tell_agent_token`, `was_removed` and `as_planned [FILE]`.
+/// The shell functions that several scripts use to report facts about k3s: `tell_options`, `tell_join_token`,
+/// `tell_agent_token`, `was_removed` and `as_planned [FILE]`.
 pub const REPORT_K3S_FUNCTIONS: Fragment = Fragment::functions(include_str!("probes.sh"), &[]);

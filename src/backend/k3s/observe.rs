@@ -29,38 +29,39 @@ const OBSERVE_SCRIPT: Fragment = Fragment::commands(
 
 #[derive(Clone, Debug, Default)]
 pub struct K3sServerObservation {
-    /// For the decisions.
+    /// What the server has of the cluster: the input of the decisions in `core`.
     pub contents: ServerContents,
-    /// Its rules, if it has any and they are in force.
+    /// The server's nftables rules for the address translation, if it has any and they are in force.
     pub active_nft_rules: Option<String>,
-    /// Why it can take no rules. With a `datastore` that is no reason to refuse it.
+    /// Why the server can't take nftables rules. With a `datastore` that is no reason to refuse it.
     pub nftables_problem: Option<String>,
-    /// Whether its kernel lacks `nft_fib_ipv4`, which only some rules use.
+    /// Whether the server's kernel lacks `nft_fib_ipv4`, which only some rules use.
     pub lacks_fib_module: bool,
-    /// Whether its cluster has an agent token, or had one.
+    /// Whether the server's cluster has an agent token, or had one.
     pub had_agent_token: bool,
-    /// Data of a previous k3s, which was set aside.
+    /// The directories with moved-aside data of a previous k3s.
     pub moved_aside_data_dirs: Vec<String>,
-    /// Its options, as this provider wrote them.
+    /// The file of k3s options that this provider wrote on the server.
     pub options_yaml: Option<String>,
-    /// The authority of the certificates that its etcd shows to peers.
+    /// The CA of the peer certificates of the server's etcd, in PEM.
     pub peer_ca_pem: Option<String>,
-    /// Whether it was stopped when no other member of its cluster was left, with its data in place.
+    /// Whether the server's delete stopped k3s and kept its data in place, because no other member of its cluster was
+    /// left.
     pub is_stopped_with_data: bool,
-    /// Whether its delete left it running, since its cluster may stay.
+    /// Whether the server's delete left k3s running, since its cluster may stay.
     pub was_left_running_by_delete: bool,
-    /// The services of its links that are stopped.
+    /// The stopped services of the server's SSH links.
     pub stopped_link_units: Vec<String>,
-    /// Whether its keys for links are to be replaced.
+    /// Whether the server's keys for SSH links are due to be replaced.
     pub link_keys_need_rotation: bool,
-    /// Whether its firewall drops its own packets to its member address.
+    /// Whether the server's firewall drops its own packets to its member address.
     pub member_address_is_blocked: bool,
     pub machine: MachineIdentity,
     pub reconnect_service: ObservedReconnect,
 }
 
 impl K3sServerObservation {
-    /// One of the options that this provider wrote.
+    /// Returns the value of one of the k3s options that this provider wrote on the server.
     pub fn k3s_option(&self, name: &str) -> Option<String> {
         let options = yaml::parse_options(self.options_yaml.as_deref()?).ok()?;
         Some(options.get(name)?.as_str()?.to_owned())
@@ -137,7 +138,7 @@ pub fn parse_observation(output: &Output, cluster: &K3sClusterModel) -> K3sServe
     }
 }
 
-/// Why a server with [`K3sServerObservation::lacks_fib_module`] can't take rules that use the module.
+/// The message for a server with [`K3sServerObservation::lacks_fib_module`] whose rules need that module.
 pub(crate) const MISSING_FIB_MODULE_MESSAGE: &str = "has a kernel without the module nft_fib_ipv4, which its rules for other networks need. Load the module, or use a different kernel";
 
 fn missing_requirement_message(what: &str) -> String {
@@ -155,14 +156,14 @@ fn missing_requirement_message(what: &str) -> String {
     }
 }
 
-/// The servers in the form that the decisions take.
+/// Converts the observations of the servers to the input of the k3s decisions in `core`.
 pub fn to_decision_input(observations: &ResultsByServer<K3sServerObservation>) -> BTreeMap<String, ObservedServer> {
-    let seen = observations.iter().map(|(name, outcome)| {
-        let seen = match outcome {
+    let observed = observations.iter().map(|(name, outcome)| {
+        let observed = match outcome {
             Ok(observation) => ObservedServer::Reachable(observation.contents.clone()),
             Err(error) => ObservedServer::Unreachable(error.to_string()),
         };
-        (name.clone(), seen)
+        (name.clone(), observed)
     });
-    seen.collect()
+    observed.collect()
 }

@@ -14,7 +14,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const VERSION_AND_TOKENS_SCRIPT: Fragment = Fragment::commands(include_str!("peers.sh"), &[BINARY_INFO_FUNCTIONS]);
 const DELETE_NODE_OBJECT_SCRIPT: Fragment = Fragment::commands(include_str!("delete.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// Asks all servers. Those that are not reached are left out.
+/// Returns the running k3s version and the token fingerprints of each server. Unreachable servers are left out.
 pub async fn query_versions_and_tokens(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -45,19 +45,22 @@ pub async fn query_versions_and_tokens(
         .collect()
 }
 
-/// What Kubernetes keeps of a node.
+/// An object that Kubernetes keeps for a node.
 #[derive(Clone, Copy)]
 pub enum NodeObject<'a> {
     PasswordSecret,
     Node,
-    /// The Node, if its InternalIP is not this address or its deletion has begun. The step waits until it is gone.
+    /// The Node object, but only if its InternalIP is not this address or its deletion has begun. The delete waits
+    /// until it is gone.
     StaleNode(&'a str),
 }
 
-/// Runs `kubectl delete` on the first of these servers on which it succeeds, if there is one. If `node` is an agent, the object stays.
+/// Deletes a Kubernetes object of `node` with `kubectl`, trying the servers in `on` until one succeeds. If `node` is an
+/// agent, the object stays.
 ///
 /// # Errors
-/// What failed on the last server, if it succeeds on none.
+///
+/// The error of the last server, if none succeeds.
 pub async fn delete_node_object(
     connections: &Connections,
     cluster: &K3sClusterModel,

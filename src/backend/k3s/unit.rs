@@ -1,4 +1,4 @@
-//! The files that the translation and k3s need on a server.
+//! The units and scripts that k3s and its address translation need on a server.
 
 use super::{DATASTORE_CA_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, cluster_config_dir};
 use crate::core::topology::translation::nft_table_name;
@@ -10,12 +10,13 @@ use crate::host::sandbox::{Sandbox, WritablePaths};
 use crate::host::unit::{FIREWALL_UNITS, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, UNIT_DIR, Unit, unit_path};
 use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, manual_commands};
 
-/// The name of the unit that puts the translation into place, without its ending.
+/// Returns the name of the unit that sets up the address translation, without its suffix.
 pub fn translation_unit_name(cluster: &str) -> String {
     format!("etcd-k3s-{cluster}")
 }
 
-/// The cluster's name in the names of its links and of its service for silent connections. An `etcd_cluster` may have the plain name.
+/// Returns the cluster's name as it appears in the names of its SSH links and of its service for silent connections. It
+/// has a prefix, since an `etcd_cluster` may have the plain name.
 pub fn instance_name(cluster: &str) -> String {
     format!("k3s_{cluster}")
 }
@@ -24,7 +25,7 @@ fn fill_placeholders(text: &str, cluster: &ClusterName, table: &str) -> String {
     text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
 }
 
-/// The script that starts k3s.
+/// Renders the guard, the script that decides whether and how k3s starts.
 pub fn render_guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
@@ -32,7 +33,8 @@ pub fn render_guard(cluster: &str) -> String {
     )
 }
 
-/// The service that puts the translation into place before `service`, the one that checks it, and the timer of that.
+/// Renders three units: the service that sets up the address translation before `service` starts, the service that
+/// checks it, and the timer of that check.
 fn translation_units(cluster: &str, service: &str) -> [String; 3] {
     let etc = cluster_config_dir(cluster);
     let description = format!("Addresses of the etcd of k3s cluster {cluster}");
@@ -59,7 +61,8 @@ fn translation_units(cluster: &str, service: &str) -> [String; 3] {
     [up, check, timer].map(|unit| unit.with_short_header().to_string())
 }
 
-/// One server's translation: its rules and address, and the units that restore them at boot or after removal.
+/// Returns the files of one server's address translation: its rules and address, and the units that restore them at
+/// boot or after removal.
 pub fn translation_files(
     cluster: &ClusterName,
     server: &ServerName,
@@ -86,7 +89,8 @@ pub fn translation_files(
     ]
 }
 
-/// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
+/// Returns the command with which a user removes the provider's k3s installation from a server, except the data. A
+/// reboot removes the rest.
 pub fn manual_cleanup_command(cluster: &str) -> String {
     let (etc, unit, units) = (cluster_config_dir(cluster), translation_unit_name(cluster), UNIT_DIR);
     let table = ClusterName::parse(cluster)
@@ -104,7 +108,7 @@ pub fn manual_cleanup_command(cluster: &str) -> String {
     )
 }
 
-/// The unit of k3s itself.
+/// Renders the service unit of k3s itself. With `translated`, it starts after the address translation.
 pub fn render_k3s_unit(cluster: &str, translated: bool) -> String {
     let etc = cluster_config_dir(cluster);
     let translation = format!("{}.service", translation_unit_name(cluster));
@@ -155,8 +159,8 @@ mod tests {
 
     #[test]
     fn a_binary_that_others_can_change_is_not_started_and_uses_up_no_permit() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (here, program) = (folder.path().join("here"), folder.path().join("k3s"));
+        let dir = tempfile::tempdir().expect("a folder");
+        let (here, program) = (dir.path().join("here"), dir.path().join("k3s"));
         std::fs::create_dir(&here).expect("a folder");
         std::fs::write(&program, "#!/bin/sh\necho started\n").expect("a file");
         std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");
@@ -168,7 +172,7 @@ mod tests {
             "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml",
             &options.display().to_string(),
         );
-        // The folder for temporary files is everybody's.
+        // The directory for temporary files is writable by all users.
         for shell in ["sh", "bash"] {
             let ran = std::process::Command::new(shell).args(["-c", &guard]).output();
             let ran = ran.expect("the shell runs");

@@ -1,5 +1,6 @@
-//! To which object of Terraform's a key, a user, a role or access control belongs. They have no server to note it on, so a key in etcd says it. A
-//! create writes it, for access control only if that is on already. It is removed with the thing.
+//! Records which Terraform object owns a key, a user, a role or access control. These have no server to store that on,
+//! so a claim key in etcd does. A create writes the claim, for access control only if that is already enabled. It is
+//! removed with the entity.
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ use super::QUERY_TIMEOUT;
 use crate::config::schema::access::{AUTH, USER, name_or_key};
 use crate::plugin::field::Field;
 
-/// A user, a role or access control of a cluster.
+/// A key, a user, a role or the access control of a cluster: an entity in etcd that a Terraform object can own.
 pub struct AccessEntity {
     kind: String,
     name: String,
@@ -29,7 +30,8 @@ pub struct AccessEntity {
     restored_revision: Option<i64>,
     resource_key: String,
     claim_key: String,
-    /// The key, and whether it has a password. etcd needs another user to change the latter.
+    /// The claim key, and whether the entity is a user with a password. A replacement keeps the entity only if this
+    /// stays equal: etcd needs a new user to add or remove a password.
     replacement_key: String,
 }
 
@@ -43,7 +45,7 @@ impl fmt::Display for AccessEntity {
 }
 
 impl AccessEntity {
-    /// Of this kind, as a plan or state has it.
+    /// Returns the entity of this kind that a plan or state describes.
     pub fn from_block(kind: &str, block: &Value) -> Self {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
         let name = name_or_key(block).as_str().unwrap_or_default().to_owned();
@@ -67,49 +69,51 @@ impl AccessEntity {
         }
     }
 
-    /// The key in etcd that says to which object it belongs.
+    /// Returns the key in etcd that records which Terraform object owns this entity.
     pub fn claim_key(&self) -> &str {
         &self.claim_key
     }
 
-    /// Whether a delete with this private state comes before a create of the same thing, tainted or not.
+    /// Whether a delete with this private state precedes a create of the same entity, tainted or not.
     pub fn is_being_replaced(&self, private: &[u8]) -> bool {
         let private = PrivateState::decode(private);
         private.has_flag(PrivateFlag::PlannedCreate)
             && private.planned_access_resource.as_ref() == Some(&self.replacement_key)
     }
 
-    /// The private state for the create of its next object, where Terraform brought this.
+    /// Returns the private state for the planned create of this entity's next object. `private` is what Terraform
+    /// passed to the plan.
     pub fn private_state_for_create(&self, private: &[u8]) -> PrivateState {
         let mut private_state = PrivateState::for_planned_create(private);
         private_state.planned_access_resource = Some(self.replacement_key.clone());
         private_state
     }
 
-    /// Notes that this plan has one object of the thing come, or another one go. Returns whether both are so: its block has another address in the
-    /// configuration. With `create_before_destroy` the new one was created before, and this process knows that.
+    /// Records that this plan creates an object of the entity, or with `is_delete` deletes one. Returns whether it does
+    /// both, which means that the block has moved to another Terraform address. With `create_before_destroy` the new
+    /// object was created earlier, and this process knows that.
     pub fn record_plan_and_detect_move(
         &self,
         connections: &Connections,
-        goes: bool,
+        is_delete: bool,
         own: Option<&TerraformObjectId>,
     ) -> bool {
         let Some(token) = &self.cluster_token else { return false };
         let known = connections
             .newest_objects()
             .and_then(|newest| newest.is_superseded(&self.resource_key, own));
-        // Both take a note of the plan.
+        // Both calls record the plan.
         let (here, elsewhere) = (
             connections
                 .session(token)
                 .plans
-                .record_create_or_delete(&self.resource_key, goes),
-            run_notes::note_and_find_opposite(&self.run_note_subject(), PlanEvent::from_is_delete(goes)).is_some(),
+                .record_create_or_delete(&self.resource_key, is_delete),
+            run_notes::note_and_find_opposite(&self.run_note_subject(), PlanEvent::from_is_delete(is_delete)).is_some(),
         );
         known.is_none() && (here || elsewhere)
     }
 
-    /// It is created or deleted now, so the notes of this run's plan no longer count.
+    /// Records that the entity is being created or deleted, so that the notes of this run's plan no longer count.
     pub fn record_applied(&self) {
         run_notes::note(&self.run_note_subject(), PlanEvent::Done);
     }
@@ -123,16 +127,22 @@ impl AccessEntity {
     }
 
     /// Refuses a plan that keeps this object, and deletes it at another address.
-    pub fn refuse_if_at_two_addresses(&self, connections: &Connections, private: &[u8], goes: bool) -> Diagnostics {
+    pub fn refuse_if_at_two_addresses(
+        &self,
+        connections: &Connections,
+        private: &[u8],
+        is_delete: bool,
+    ) -> Diagnostics {
         let private = PrivateState::decode(private);
         let (block, name) = (format!("etcd_{}", self.kind), self.to_string());
-        objects::refuse_if_at_two_addresses(connections, (&block, &name), (&self.resource_key, &private), goes)
+        objects::refuse_if_at_two_addresses(connections, (&block, &name), (&self.resource_key, &private), is_delete)
     }
 
-    /// The note in etcd, if there is one.
+    /// Reads the entity's ownership record from etcd, if there is one.
     ///
     /// # Errors
-    /// If etcd does not answer.
+    ///
+    /// If etcd does not respond.
     pub async fn read_owner_record(&self, api: &MemberApi) -> Result<Option<OwnerRecord>, ApiError> {
         Ok(api
             .get_key_entry(&self.claim_key, QUERY_TIMEOUT)
@@ -150,10 +160,11 @@ impl AccessEntity {
         Ok(self.read_owner_record(api).await?.and_then(|note| note.owner))
     }
 
-    /// Private state as a refresh leaves it.
+    /// Returns the private state after a refresh, which records whether another object owns the entity in etcd.
     ///
     /// # Errors
-    /// If etcd does not answer.
+    ///
+    /// If etcd does not respond.
     pub async fn refreshed_private_state(&self, api: &MemberApi, private: &[u8]) -> Result<Vec<u8>, ApiError> {
         let note = self.read_owner_record(api).await?;
         let is_from_snapshot = note.as_ref().is_some_and(|note| note.is_from_snapshot);
@@ -173,8 +184,8 @@ impl AccessEntity {
             .encode())
     }
 
-    /// Notes that the object with this private state is to stay. Says whether the thing belongs to another one, so that an apply has to change
-    /// that.
+    /// Records that the plan keeps the object with this private state. Returns whether another object owns the entity,
+    /// so that an apply has to claim it back.
     pub fn record_kept_and_check_other_owner(&self, connections: &Connections, private: &[u8]) -> bool {
         let private = PrivateState::decode(private);
         let other = private.has_flag(PrivateFlag::OwnedByOtherObject);
@@ -184,10 +195,11 @@ impl AccessEntity {
         other
     }
 
-    /// Whether the thing belongs to a newer object than the one with this private state.
+    /// Whether the entity belongs to a newer object than the one with this private state.
     ///
     /// # Errors
-    /// If etcd does not answer.
+    ///
+    /// If etcd does not respond.
     pub async fn has_newer_owner(
         &self,
         connections: &Connections,
@@ -204,19 +216,22 @@ impl AccessEntity {
         })
     }
 
-    /// The delete before a create of the same thing leaves it as it is. The create may be part of another apply.
+    /// Marks the entity in etcd as left to its next object, instead of deleting it before a create of the same entity.
+    /// That create may be part of another apply.
     ///
     /// # Errors
-    /// If etcd does not write.
+    ///
+    /// If the write to etcd fails.
     pub async fn leave_to_successor(&self, api: &MemberApi) -> Result<(), ApiError> {
         api.put(&self.claim_key, LEFT_TO_SUCCESSOR_VALUE.as_bytes(), QUERY_TIMEOUT)
             .await
     }
 
-    /// Removes the claim on a thing that is gone.
+    /// Removes the ownership record of an entity that is gone.
     ///
     /// # Errors
-    /// If etcd does not answer.
+    ///
+    /// If etcd does not respond.
     pub async fn delete_owner_record(&self, api: &MemberApi) -> Result<(), ApiError> {
         match self.read_owner(api).await? {
             Some(_) => api.delete(&self.claim_key, QUERY_TIMEOUT).await,
@@ -225,57 +240,61 @@ impl AccessEntity {
     }
 }
 
-/// The key's value for a thing whose delete left it to the next object. No identity has this text.
+/// The value of the claim key of an entity whose delete left it to the next object. No object ID has this text.
 const LEFT_TO_SUCCESSOR_VALUE: &str = "left";
 
-/// The key in etcd that names the owner of a thing.
+/// The contents of the key in etcd that names the owner of an entity.
 #[derive(Clone, Debug)]
 pub struct OwnerRecord {
     pub owner: Option<TerraformObjectId>,
-    /// The revision at which it was written.
+    /// The etcd revision at which the record was written.
     pub revision: i64,
-    /// Whether it came with the snapshot that the cluster was restored from. Any create may take such a thing, so a living owner writes it again.
+    /// Whether the record came with the snapshot that the cluster was restored from. Any create may claim such an
+    /// entity, so an owner that still exists writes the record again.
     pub is_from_snapshot: bool,
 }
 
 impl OwnerRecord {
-    /// Whether the delete of the thing's previous object left it to the next one.
+    /// Whether the delete of the entity's previous object left it to the next one.
     pub fn is_left_to_successor(&self) -> bool {
         self.owner
             .as_ref()
             .is_some_and(|object| object.to_string() == LEFT_TO_SUCCESSOR_VALUE)
     }
 
-    /// Whether this run keeps the object that it names ([`PlanEvent::Comes`]), or deletes or replaces it ([`PlanEvent::Goes`]).
+    /// Returns whether this run keeps the object that the record names ([`PlanEvent::Comes`]), or deletes or replaces
+    /// it ([`PlanEvent::Goes`]).
     pub(crate) fn owner_event_in_this_run(&self) -> Option<PlanEvent> {
         let object = NoteSubject::Object(self.owner.as_ref()?.to_string());
         run_notes::last_event_in_run(&run_notes::current_run_id()?, &object)
     }
 }
 
-/// Notes what this run does with an object, for [`OwnerRecord::owner_event_in_this_run`].
+/// Records in the run's notes what this run does with a Terraform object, for [`OwnerRecord::owner_event_in_this_run`].
 pub(crate) fn record_object_event(object: Option<&TerraformObjectId>, event: PlanEvent) {
     if let Some(object) = object {
         run_notes::note(&NoteSubject::Object(object.to_string()), event);
     }
 }
 
-/// An object that is created or changed.
+/// The ownership claim of a Terraform object on a key, user, role or access control, during a create or update.
 pub struct EntityClaim<'a> {
     entity: AccessEntity,
     object: TerraformObjectId,
     pending_create: Option<PendingCreate<'a>>,
-    /// Whether its private state had an identity, or the thing has got one.
+    /// Whether the private state is to keep the object's ID: it had one, or the ID has been written to etcd.
     should_save_object_id: bool,
-    /// The previous claim in etcd, if it was changed.
+    /// The ownership record that this claim replaced in etcd: `Some(None)` if there was none, and `None` if nothing was
+    /// written.
     replaced_record: Option<Option<OwnerRecord>>,
 }
 
 impl<'a> EntityClaim<'a> {
-    /// Of a create, or of an update of the object whose private state this is.
+    /// Makes the claim for a create, or for an update of the object with this private state.
     ///
     /// # Errors
-    /// If the machine gives no random text.
+    ///
+    /// If the operating system provides no randomness for a new object ID.
     pub fn new(
         connections: &'a Connections,
         entity: AccessEntity,
@@ -299,7 +318,8 @@ impl<'a> EntityClaim<'a> {
         })
     }
 
-    /// Enters the cluster, has `work` done there, and says what private state to keep. `work` takes the thing first.
+    /// Connects to the cluster, runs `work`, and returns the private state to keep with the outcome. `work` has to call
+    /// [`Self::take_ownership`] first.
     pub async fn run_in_cluster(
         mut self,
         cluster: Result<TargetCluster<'a>, AccessError>,
@@ -321,10 +341,12 @@ impl<'a> EntityClaim<'a> {
         (self.commit_or_roll_back(api.as_ref(), &outcome).await, outcome)
     }
 
-    /// Takes the thing, before anything else is changed. A create writes a first note only with `first_note`.
+    /// Writes this object as the entity's owner, before anything else is changed. If there is no record yet, only a
+    /// create with `first_note` writes one.
     ///
     /// # Errors
-    /// If etcd does not write.
+    ///
+    /// If the write to etcd fails.
     pub async fn take_ownership(&mut self, api: &MemberApi, first_note: bool) -> Result<(), ApiError> {
         let before = self.entity.read_owner_record(api).await?;
         let write = match before.as_ref().and_then(|note| note.owner.as_ref()) {
@@ -349,32 +371,35 @@ impl<'a> EntityClaim<'a> {
         &self.object
     }
 
-    /// The caller has written the note itself.
+    /// Tells the claim that the caller has written the ownership record itself.
     pub fn mark_record_written(&mut self) {
         self.should_save_object_id = true;
     }
 
-    /// Whether no object has had the thing. Known once the thing was taken.
+    /// Whether no object has owned the entity before. Valid after [`Self::take_ownership`].
     pub fn is_first_owner(&self) -> bool {
         matches!(self.replaced_record, Some(None))
     }
 
-    /// Leaves a first note in etcd even if the create fails, so that the next create recognizes a half-made thing.
+    /// Leaves a first ownership record in etcd even if the create fails, so that the next create recognizes a half-made
+    /// entity.
     pub fn keep_record_on_failure(&mut self) {
         self.replaced_record.take_if(|note| note.is_none());
     }
 
-    /// Whether the previous object left the thing to this block, by its delete or in a snapshot. Known once the thing was taken.
+    /// Whether the previous object left the entity to this block, by its delete or in a snapshot. Valid after
+    /// [`Self::take_ownership`].
     pub fn was_left_by_previous_owner(&self) -> bool {
         matches!(&self.replaced_record, Some(Some(note)) if note.is_left_to_successor()) || self.is_from_snapshot()
     }
 
-    /// Whether the thing came with a snapshot, as another object's. Known once the thing was taken.
+    /// Whether the entity came with a snapshot, in which another object owned it. Valid after [`Self::take_ownership`].
     pub fn is_from_snapshot(&self) -> bool {
         matches!(&self.replaced_record, Some(Some(note)) if note.is_from_snapshot)
     }
 
-    /// The private state to keep. Where a create failed Terraform keeps the object before it, and the thing is that one's again.
+    /// Ends the claim, and returns the private state to keep. After a failed create Terraform keeps the previous
+    /// object, so its ownership record is restored.
     async fn commit_or_roll_back(self, api: Option<&MemberApi>, outcome: &Result<(), AccessError>) -> Vec<u8> {
         let Some(creating) = self.pending_create else {
             return PrivateState::for_object(Some(self.object).filter(|_| self.should_save_object_id)).encode();

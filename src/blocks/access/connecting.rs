@@ -14,9 +14,9 @@ use crate::fleet::members::observe_service::exclude_other_cluster_servers;
 use crate::fleet::servers::coordination::{ClusterOutage, SharedConnection};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a refresh begins further attempts.
+/// How long a refresh keeps retrying to connect, so that it outlasts a leader election.
 const ELECTION_WAIT: Duration = Duration::from_secs(5);
-/// How long an outage counts for further refreshes.
+/// How long an outage is remembered, so that further refreshes fail without waiting.
 const OUTAGE_CACHE_TTL: Duration = Duration::from_secs(30);
 
 impl From<ClusterOutage> for AccessError {
@@ -34,9 +34,10 @@ fn fail_if_recent_outage(outage: Option<&(Instant, ClusterOutage)>) -> Result<()
 }
 
 impl TargetCluster<'_> {
-    /// The first member that answers as one of a quorum; it is waited for until the deadline.
+    /// Connects to the first member that responds as part of a quorum, retrying until the deadline.
     ///
     /// # Errors
+    ///
     /// [`AccessError::NoQuorum`].
     pub async fn connect_with_retries(&self, deadline: Instant) -> Result<MemberApi, AccessError> {
         // A change waits: the same apply may be renewing the certificates.
@@ -63,14 +64,16 @@ impl TargetCluster<'_> {
         }
     }
 
-    /// The same for a delete. If one delete has waited in vain, the next ones don't wait again.
+    /// Connects to a member of a quorum for a delete, skipping servers of another cluster. If one delete has waited in
+    /// vain, the next ones don't wait again.
     ///
     /// # Errors
+    ///
     /// [`AccessError::NoQuorum`].
     pub async fn connect_for_delete(mut self) -> Result<MemberApi, AccessError> {
-        let strangers = exclude_other_cluster_servers(self.connections, &mut self.model).await;
-        if strangers.no_own_member_is_left {
-            return Err(AccessError::ServersOfOtherCluster(strangers.servers));
+        let other_servers = exclude_other_cluster_servers(self.connections, &mut self.model).await;
+        if other_servers.no_own_member_is_left {
+            return Err(AccessError::ServersOfOtherCluster(other_servers.servers));
         }
         let shared = self.shared_connection().map_err(AccessError::NoQuorum)?;
         fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
@@ -81,9 +84,11 @@ impl TargetCluster<'_> {
         entered
     }
 
-    /// The same for a refresh, which can keep the last known state. If no member answers, one block waits, and its outcome counts for all.
+    /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only
+    /// one block waits, and its outcome counts for all.
     ///
     /// # Errors
+    ///
     /// [`AccessError::NoQuorum`].
     pub async fn connect_for_refresh(&self) -> Result<MemberApi, AccessError> {
         if self
@@ -112,14 +117,15 @@ impl TargetCluster<'_> {
         Err(found.into())
     }
 
-    /// Tries again for as long as an election takes.
+    /// Retries the connection for as long as a leader election takes. Returns the API, or the outage if no attempt
+    /// succeeds.
     async fn retry_during_election(
         &self,
         began: Instant,
         mut why: String,
     ) -> Result<Result<MemberApi, ClusterOutage>, AccessError> {
         let shared = self.shared_connection().map_err(AccessError::NoQuorum)?;
-        // The block that waited before this one may have got in.
+        // The block that waited before this one may have connected.
         if let Some((at, Ok(api))) = shared.last_attempt.lock().await.clone()
             && at >= began
         {
@@ -141,7 +147,8 @@ impl TargetCluster<'_> {
         Ok(Err(ClusterOutage::NoQuorum(why)))
     }
 
-    /// Whether the servers that are reached have only expired certificates of root's. They lend their member's own then.
+    /// Whether the root certificate has expired on every reachable server. Such a server returns its member's own
+    /// certificate instead.
     async fn root_certificates_have_expired(&self) -> bool {
         let reached = self
             .model
@@ -149,22 +156,22 @@ impl TargetCluster<'_> {
             .iter()
             .filter(|(_, server)| !self.connections.was_recently_unreachable(server));
         let asked = reached.map(|(name, _)| async move {
-            let lent = parse(
+            let borrowed = parse(
                 &borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT)
                     .await
                     .ok()?
                     .certificate,
             )
             .ok()?;
-            Some(lent.common_name != ETCD_ROOT_USER || lent.not_after <= crate::ambient::clock::now())
+            Some(borrowed.common_name != ETCD_ROOT_USER || borrowed.not_after <= crate::ambient::clock::now())
         });
-        let answers: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
-        !answers.is_empty() && answers.into_iter().all(|expired| expired)
+        let responses: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        !responses.is_empty() && responses.into_iter().all(|expired| expired)
     }
 
     fn shared_connection(&self) -> Result<Arc<SharedConnection>, String> {
-        let authorities = self.model.certificate_authorities.as_ref();
-        let trusted = authorities.map(|authorities| authorities.client.trusted_pem().to_owned());
+        let cas = self.model.certificate_authorities.as_ref();
+        let trusted = cas.map(|cas| cas.client.trusted_pem().to_owned());
         let shared = self.connections.shared_connection(self.model.token(), trusted);
         shared.map_err(|error| error.to_string())
     }
@@ -174,7 +181,8 @@ impl TargetCluster<'_> {
         tried.unwrap_or_else(|_| Err("no response in time".to_owned()))
     }
 
-    /// Over the connection that another block has made, if its member still answers. An attempt that ends meanwhile counts for this block too.
+    /// Returns the connection that another block has made if its member still responds, or else connects once. An
+    /// attempt of another block that ends in the meantime counts for this block too.
     async fn reuse_or_connect(&self) -> Result<MemberApi, String> {
         let (shared, asked) = (self.shared_connection()?, Instant::now());
         // Without the lock, so that the blocks don't wait for each other's round trips.

@@ -14,7 +14,8 @@ use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::{UnsafeTextError, as_safe_text};
 
-/// The attributes of the identity. They include a name if a cluster can have several such resources.
+/// Returns the attributes of a resource identity. They include a name, with this description, if a cluster can have
+/// several such resources.
 pub fn identity_attributes(name: Option<&'static str>) -> Vec<Attribute> {
     let cluster = IDENTITY.cluster().attribute();
     let name = name.map(|description| IDENTITY.name().attribute().describe(description));
@@ -24,7 +25,8 @@ pub fn identity_attributes(name: Option<&'static str>) -> Vec<Attribute> {
         .collect()
 }
 
-/// The identity of a state. The servers are for the import only: they come and go.
+/// Returns the resource identity for a state. Its `servers` are null: they are only for the import, and change over
+/// time.
 pub fn identity_from_state(state: &Value, named: bool) -> Value {
     let mut identity = object!(IDENTITY {
         cluster: state.get(AUTH.cluster().name()).clone(),
@@ -36,7 +38,8 @@ pub fn identity_from_state(state: &Value, named: bool) -> Value {
     identity
 }
 
-/// A state that the read after it completes. `named` is the attribute that gets the name.
+/// Imports a key, user, role or access control. Returns a partial state, which the following read completes. `named` is
+/// the attribute that gets the name.
 pub async fn import_resource(
     connections: &Connections,
     what: &'static str,

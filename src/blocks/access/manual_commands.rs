@@ -1,4 +1,4 @@
-//! Commands for messages, which do to a key, user or role what the provider does not.
+//! Commands for messages, with which the user can do to a key, user or role what the provider did not.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,7 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use crate::host::shell::quote;
 use crate::plugin::text;
 
-/// The command that removes a thing of this kind, on a server of the cluster.
+/// Returns the `etcdctl` command that removes a key, user or role, or disables access control, on a server of the
+/// cluster.
 pub fn removal_command(cluster: &str, kind: &str, name: &str) -> String {
     let command = match kind {
         "auth" => return format!("sudo etcdctl-{cluster} auth disable"),
@@ -20,7 +21,8 @@ pub fn removal_command(cluster: &str, kind: &str, name: &str) -> String {
     )
 }
 
-/// A message is cleaned, and a command with a cleaned name would remove something else.
+/// Quotes a name as a shell argument, in base64 if it has characters that are removed from messages: a command with a
+/// sanitized name would remove something else.
 fn exact_shell_argument(name: &str) -> String {
     match text::sanitize_line(name) == name {
         true => quote(name),

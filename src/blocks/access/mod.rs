@@ -1,4 +1,5 @@
-//! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and performing calls.
+//! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and
+//! performing calls.
 
 pub mod claims;
 mod connecting;
@@ -30,27 +31,27 @@ use claims::AccessEntity;
 pub use planning::{plan_destroy, plan_resource, state_from_plan};
 pub use responses::{data_source_error, delete_response, error_diagnostic, refresh_response};
 
-/// How long a refresh waits for an answer.
+/// How long a refresh waits for a response from the cluster.
 pub const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a cluster that is only just being founded is waited for.
+/// How long a create or update waits for a cluster that is still being bootstrapped.
 pub const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why there is no way in, or a call failed.
+/// Why the provider could not connect to a cluster as root, or a call to it failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     /// The configuration of the cluster can't be used.
     #[error("{0}")]
     InvalidCluster(String),
-    /// No member of a quorum answers.
+    /// No member responds as part of a quorum.
     #[error("no member of a quorum answered ({0})")]
     NoQuorum(String),
-    /// No server has a certificate with which the provider is root.
+    /// No server has a valid client certificate for etcd's user root.
     #[error(
         "the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart"
     )]
     RootCertificateExpired,
-    /// These servers have another token, and no other one has a member.
+    /// These servers have the token of a different cluster, and no other server has a member.
     #[error("the servers belong to a different cluster of the same name")]
     ServersOfOtherCluster(Vec<String>),
     #[error(transparent)]
@@ -73,7 +74,7 @@ impl AccessError {
     }
 }
 
-/// Refuses a name that can't be given to Terraform.
+/// Builds the refusal for a name in etcd that Terraform can't represent as text.
 pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -> AccessRefusal {
     AccessRefusal::UnrepresentableName {
         name: name.escape_ascii().to_string().chars().take(200).collect(),
@@ -82,7 +83,7 @@ pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: 
     }
 }
 
-/// A cluster whose users and roles are looked at or changed.
+/// The cluster whose keys, users and roles a block reads or changes.
 pub struct TargetCluster<'a> {
     connections: &'a Connections,
     model: ClusterModel,
@@ -90,10 +91,11 @@ pub struct TargetCluster<'a> {
 }
 
 impl<'a> TargetCluster<'a> {
-    /// That of a block.
+    /// Decodes the attribute `cluster` of a block.
     ///
     /// # Errors
-    /// If it is none.
+    ///
+    /// If it is not a valid cluster.
     pub fn from_block(connections: &'a Connections, block: &Value) -> Result<Self, AccessError> {
         let mut diagnostics = Diagnostics::new();
         let cluster = block.get(AUTH.cluster());
@@ -115,9 +117,10 @@ impl<'a> TargetCluster<'a> {
         })
     }
 
-    /// Refuses calls with a password while members of 3.4 and 3.5 run together.
+    /// Refuses calls that set a password while members of 3.4 and 3.5 run together.
     ///
     /// # Errors
+    ///
     /// [`AccessRefusal::PasswordWithMixedVersions`].
     pub async fn refuse_password_if_mixed_versions(
         &self,
@@ -136,35 +139,37 @@ impl<'a> TargetCluster<'a> {
         let etcd_client =
             client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
         let servers: Vec<String> = self.model.servers.keys().cloned().collect();
-        let answers = etcd_client
+        let responses = etcd_client
             .map_err(AccessError::NoQuorum)?
             .query_statuses(&servers, QUERY_TIMEOUT)
             .await;
         let is_old = |version: &str| Version::parse(version).is_ok_and(|version| version.minor() == MinorVersion::V3_4);
-        let old = answers.iter().filter(|(.., status)| is_old(&status.version)).count();
-        // A member that does not answer may be the last one of 3.4.
-        match old == answers.len() || (old == 0 && answers.len() == servers.len()) {
+        let old = responses.iter().filter(|(.., status)| is_old(&status.version)).count();
+        // A member that does not respond may be the last one of 3.4.
+        match old == responses.len() || (old == 0 && responses.len() == servers.len()) {
             true => Ok(()),
             false => Err(AccessRefusal::PasswordWithMixedVersions.into()),
         }
     }
 
-    /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.
+    /// Returns the servers whose client certificate is not that of etcd's user root. With access control, the provider
+    /// could not observe their members.
     pub async fn servers_without_root_cert(&self) -> Vec<String> {
         let asked = self.model.servers.keys().map(|name| async move {
-            let lent = borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
+            let borrowed = borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
                 .await
                 .ok()?;
-            let root = parse(&lent.certificate).is_ok_and(|certificate| certificate.common_name == ETCD_ROOT_USER);
+            let root = parse(&borrowed.certificate).is_ok_and(|certificate| certificate.common_name == ETCD_ROOT_USER);
             (!root).then(|| name.clone())
         });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 }
 
-/// Performs what was decided, call by call.
+/// Sends these calls to etcd's auth API, one after the other.
 ///
 /// # Errors
+///
 /// [`AccessError`].
 pub async fn perform_calls(
     api: &MemberApi,
@@ -185,23 +190,25 @@ pub async fn is_auth_enabled(api: &MemberApi) -> Result<bool, AccessError> {
     Ok(api.auth_enabled(QUERY_TIMEOUT).await?)
 }
 
-/// The first check of a delete: whether another Terraform object owns the thing now.
+/// Whether a newer Terraform object owns this key, user or role, so that its delete must leave it alone. Every delete
+/// checks this first.
 ///
 /// # Errors
+///
 /// [`AccessError`].
 pub async fn is_owned_by_newer_object(
     connections: &Connections,
-    thing: &AccessEntity,
+    resource: &AccessEntity,
     api: &MemberApi,
     private: &[u8],
 ) -> Result<bool, AccessError> {
-    thing.record_applied();
+    resource.record_applied();
     let other = !PrivateState::decode(private).has_flag(PrivateFlag::PlannedCreate)
-        && thing.has_newer_owner(connections, api, private).await?;
+        && resource.has_newer_owner(connections, api, private).await?;
     if other {
         tracing::info!(
             "{} belongs to a newer Terraform resource: it stays as it is",
-            thing.claim_key()
+            resource.claim_key()
         );
     }
     Ok(other)
@@ -287,7 +294,7 @@ mod tests {
         };
         let before = || block("main", "t".into());
         assert!(!replaced(Value::Null, before()));
-        // Recovered from a survivor, and founded from a snapshot.
+        // Recovered from a survivor, and bootstrapped from a snapshot.
         assert!(!replaced(before(), block("main", "u".into())));
         assert!(!replaced(before(), block("main", Value::Unknown)));
         assert!(replaced(before(), block("other", "u".into())));

@@ -18,7 +18,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::text;
 use crate::plugin::value::Value;
 
-/// The state of one that is created or changed, everything known.
+/// Returns the state for a planned create or update, with the ID set and all unknown values null.
 pub fn state_from_plan(planned: &Value) -> Value {
     let mut state = planned.unknown_as_null();
     let id = resource_id(&state);
@@ -34,8 +34,8 @@ fn resource_id(block: &Value) -> Value {
     }
 }
 
-/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name keeps its users and roles. So
-/// they are observed there, and not deleted from the dead cluster.
+/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name
+/// keeps its users and roles. So they are observed there, and not deleted from the dead cluster.
 pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let (prior, mut planned) = (request.prior, request.planned);
     let (before, now) = (
@@ -43,8 +43,8 @@ pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest
         AccessEntity::from_block(kind, &planned),
     );
     let mut private = PrivateState::decode(&request.private);
-    let goes = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.claim_key() != now.claim_key();
-    let stays = !prior.is_null() && !goes;
+    let is_delete = !prior.is_null() && !name_or_key(&planned).is_unknown() && before.claim_key() != now.claim_key();
+    let stays = !prior.is_null() && !is_delete;
     let belongs_to_another = stays && before.record_kept_and_check_other_owner(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
@@ -66,12 +66,12 @@ pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest
     }
     if stays {
         diagnostics.append(before.refuse_if_at_two_addresses(connections, &request.private, false));
-        // With its private state the object has lost its identity, so its update takes the thing again.
+        // With its private state the object has lost its identity, so its update claims the entity again.
         let is_others = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherObject);
         private = private
             .with_flag(PrivateFlag::BlockStaysInConfig)
             .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherObject);
-    } else if goes {
+    } else if is_delete {
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved_block(
             connections,
@@ -103,7 +103,8 @@ pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest
     }
 }
 
-/// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
+/// Registers the block's entity for this plan, and returns a diagnostic if a second block manages the same one. If the
+/// plan can't detect that, the create of a key does.
 fn detect_duplicate_block(
     connections: &Connections,
     (kind, entity): (&str, &AccessEntity),
@@ -127,7 +128,8 @@ fn detect_duplicate_block(
     Some(super::responses::error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
 }
 
-/// What sets the block's cluster apart. A new one has no token yet, and two clusters may have one name.
+/// Returns a text that identifies the block's cluster: its token, or else its name and its servers' addresses. A new
+/// cluster has no token yet, and two clusters may have one name.
 fn cluster_identifier(block: &Value) -> Option<String> {
     if let Some(token) = block.known(AUTH.cluster().token()) {
         return Some(token.to_owned());
@@ -144,15 +146,15 @@ fn cluster_identifier(block: &Value) -> Option<String> {
     Some(parts.join(" "))
 }
 
-/// Refuses a plan that deletes one and creates the same again, since its block has another address. A delete in the middle would shut clients out,
-/// or let everyone in.
+/// Refuses a plan that deletes an entity and creates it again because its block has another Terraform address. The
+/// delete in between would shut clients out, or let everyone in.
 fn refuse_moved_block(
     connections: &Connections,
     (resource_type, description): (&str, &AccessEntity),
-    goes: bool,
+    is_delete: bool,
     own: Option<&TerraformObjectId>,
 ) -> Diagnostics {
-    if !description.record_plan_and_detect_move(connections, goes, own) {
+    if !description.record_plan_and_detect_move(connections, is_delete, own) {
         return Diagnostics::new();
     }
     let description = description.to_string();
@@ -180,8 +182,8 @@ pub async fn plan_destroy(
     let own = persistent_private_state(PrivateState::decode(private));
     let own = cluster_destroy_notes::private_state_for_delete(connections, prior.get(AUTH.cluster()), own);
     record_object_event(own.object_id.as_ref(), PlanEvent::Goes);
-    let thing = AccessEntity::from_block(kind, prior);
-    let mut refused = refuse_moved_block(connections, (kind, &thing), true, own.object_id.as_ref());
-    refused.append(thing.refuse_if_at_two_addresses(connections, private, true));
+    let resource = AccessEntity::from_block(kind, prior);
+    let mut refused = refuse_moved_block(connections, (kind, &resource), true, own.object_id.as_ref());
+    refused.append(resource.refuse_if_at_two_addresses(connections, private, true));
     (own.encode(), refused)
 }

@@ -1,4 +1,4 @@
-//! What Terraform is told about a refresh, a change or a delete of a user, a role, a key or access control.
+//! Builds the responses to Terraform for a refresh, a change or a delete of a user, a role, a key or access control.
 
 use super::warnings::AccessWarning;
 use super::{AccessError, QUERY_TIMEOUT, manual_commands};
@@ -16,7 +16,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
-/// The answer to a refresh. It is an error if no server of the cluster is reached.
+/// Builds the response to a refresh. If etcd can't be read, it keeps the last known state, with an error if no server
+/// of the cluster is reachable.
 pub async fn refresh_response(
     connections: &Connections,
     resource_description: &str,
@@ -30,7 +31,7 @@ pub async fn refresh_response(
             private = private_state;
             (state, Diagnostics::new())
         }
-        // The members' refreshes have the same to say.
+        // The members' refreshes report the same.
         Err(AccessError::RootCertificateExpired) if !is_first_to_report(connections, &before, "expired") => {
             (before, Diagnostics::new())
         }
@@ -68,13 +69,13 @@ fn is_first_to_report(connections: &Connections, block: &Value, message: &str) -
     connections.session(token).once_per_run.should_report(message)
 }
 
-/// An error, if no server of this block's cluster is reached.
+/// Returns an error if no server of this block's cluster is reachable.
 async fn refuse_if_no_server_reachable(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
     unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
 }
 
-/// Builds the response to a change. `state` is the current state.
+/// Builds the response to a create or update. `state` is the state to save.
 pub(super) fn apply_response(
     (what, creates): (&str, bool),
     state: Value,
@@ -104,10 +105,10 @@ const RESTORE_QUORUM_ADVICE: &str = " etcd itself stores keys, users and roles, 
 const DEPENDS_ON_ADVICE: &str =
     " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
 
-/// Builds the response to a delete. One that did not happen fails, unless the cluster goes too.
+/// Builds the response to a delete. A delete that did not happen fails, unless the run destroys the cluster too.
 pub async fn delete_response(
     connections: &Connections,
-    thing: (&str, &str),
+    resource: (&str, &str),
     request: ApplyRequest,
     outcome: Result<(), AccessError>,
 ) -> ApplyResponse {
@@ -116,18 +117,19 @@ pub async fn delete_response(
     let mut said = Diagnostics::new();
     if let Err(error) = outcome {
         let cluster = request.prior.get(AUTH.cluster());
-        let unreached = unreachable::refuse_delete_if_unreachable(connections, cluster, allowed).await;
-        let fate = (cluster_destroy_notes::planned_outcome(cluster, &private), allowed);
+        let unreachable = unreachable::refuse_delete_if_unreachable(connections, cluster, allowed).await;
+        let cluster_plan = (cluster_destroy_notes::planned_outcome(cluster, &private), allowed);
         said.push(
-            unreached
-                .unwrap_or_else(|| failed_delete_diagnostic(thing, &request.prior, fate, &error))
+            unreachable
+                .unwrap_or_else(|| failed_delete_diagnostic(resource, &request.prior, cluster_plan, &error))
                 .at(AUTH.cluster()),
         );
     }
     ApplyResponse::deleted(request.prior, persistent_private_state(private).encode(), said)
 }
 
-/// The part of a private state that outlasts a failed delete.
+/// Returns the part of a private state that is kept after a failed delete: the object's ID, and the flags about a key's
+/// value.
 pub(super) fn persistent_private_state(private: PrivateState) -> PrivateState {
     let notes = [PrivateFlag::StoresExactValue, PrivateFlag::ValueIsBase64]
         .into_iter()
@@ -194,7 +196,7 @@ fn failed_delete_diagnostic(
     failed
 }
 
-/// Whether the cluster could not be asked, or lost its quorum meanwhile.
+/// Whether the error means that the cluster could not be reached, or has lost its quorum.
 fn is_outage(error: &AccessError) -> bool {
     matches!(
         error,
@@ -204,7 +206,7 @@ fn is_outage(error: &AccessError) -> bool {
     )
 }
 
-/// Builds the error of a data source.
+/// Builds the error of a data source that could not read from etcd.
 pub fn data_source_error(what: &str, error: &AccessError) -> Diagnostic {
     let mut said = error_diagnostic(&format!("{what} can't be read"), error);
     if matches!(error, AccessError::NoQuorum(_)) {
@@ -213,7 +215,7 @@ pub fn data_source_error(what: &str, error: &AccessError) -> Diagnostic {
     said
 }
 
-/// An error with the code and the text of its cause.
+/// Builds an error diagnostic with this summary, and with the code and the message of `error`.
 pub fn error_diagnostic(summary: &str, error: &AccessError) -> Diagnostic {
     Diagnostic::error(summary, error_as_sentence(error)).with_default_code(error.code())
 }

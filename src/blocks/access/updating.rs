@@ -14,7 +14,8 @@ use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// The strongest reason for a create or an update.
+/// The reason why a key, user, role or access control is created or updated. If several apply, the first variant
+/// counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyReason {
     Create,
@@ -22,14 +23,15 @@ pub enum ApplyReason {
     ArgumentsChanged,
     /// The cluster was replaced, restored or recovered.
     ClusterDataReplaced,
-    /// The thing belongs to another object, or its record came with a snapshot.
+    /// The entity belongs to another object, or its ownership record came with a snapshot.
     OwnershipLost,
-    /// Only what the block remembers of its cluster changes.
+    /// Only the block's attribute `cluster` changes, so nothing is written to etcd.
     OnlyClusterAttributeChanged,
 }
 
 impl ApplyReason {
-    /// In a plan, an unknown value counts as a change.
+    /// Returns the strongest reason for the change from `prior` to `planned`. In a plan, an unknown value counts as a
+    /// change.
     pub fn from_plan(prior: &Value, planned: &Value, private: &[u8]) -> Self {
         let others = [AUTH.cluster().as_str(), AUTH.id().as_str(), KEY.revision().as_str()];
         let attributes = planned.as_map().into_iter().flatten();
@@ -49,7 +51,7 @@ impl ApplyReason {
     }
 }
 
-/// The collections of these blocks are sets.
+/// Compares two values, ignoring the order in lists, since the collections of these blocks are sets.
 fn are_equal_as_sets(one: &Value, other: &Value) -> bool {
     let within = |part: &[Value], whole: &[Value]| part.iter().all(|item| whole.contains(item));
     match (one, other) {
@@ -74,7 +76,8 @@ pub fn cluster_data_was_replaced(prior: &Value, planned: &Value) -> bool {
     is_another || prior.get(cluster.token()) != planned.get(cluster.token())
 }
 
-/// Creates or updates a thing by `work`, unless etcd has nothing to learn. `what` names it in errors, which are about the attribute at `path`.
+/// Creates or updates an entity by running `work`, unless nothing changes in etcd. `what` names the entity in errors,
+/// which are attached to the attribute at `path`.
 pub async fn create_or_update<'a>(
     connections: &'a Connections,
     (kind, what, path): (&str, &str, Path),
@@ -114,10 +117,10 @@ pub async fn create_or_update<'a>(
 mod tests {
     use super::*;
 
-    fn user_block(roles: &[&str], token: &str, founded: Option<&str>, snapshot: Option<&str>) -> Value {
+    fn user_block(roles: &[&str], token: &str, bootstrapped: Option<&str>, snapshot: Option<&str>) -> Value {
         let cluster = Value::object([
             ("token", token.into()),
-            ("founded_empty_at", founded.into()),
+            ("founded_empty_at", bootstrapped.into()),
             ("restored", Value::object([("sha256", snapshot.into())])),
         ]);
         let roles: Vec<Value> = roles.iter().map(|role| (*role).into()).collect();

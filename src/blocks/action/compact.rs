@@ -18,13 +18,14 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// The action's own attributes.
+    /// The attributes that only `etcd_compact` has.
     struct Arguments as COMPACT {
         /// The revision to compact to. Values that were replaced or deleted before this revision are removed.
         revision: i64,
         /// How many of the latest revisions to keep. Set either `keep` or `revision`.
         keep: i64,
-        /// Whether to wait until the compacted values are physically removed from the database, so that a defragmentation frees their space. Default: true.
+        /// Whether to wait until the compacted values are physically removed from the database, so that a
+        /// defragmentation frees their space. Default: true.
         physical: bool [default(true)],
     }
 }
@@ -34,7 +35,6 @@ pub struct Compact {
 }
 
 impl Compact {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -45,8 +45,8 @@ impl Compact {
         let physical = config.known(COMPACT.physical()) == Some(true);
         let backend = invocation.connect_to_members(progress).await?;
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
-        let outcome = compact_history(&backend, &seen, history, physical).await;
+        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
+        let outcome = compact_history(&backend, &observed, history, physical).await;
         turn.end().await;
         Ok(outcome?)
     }
@@ -54,12 +54,12 @@ impl Compact {
 
 async fn compact_history(
     backend: &MaintenanceBackend<'_>,
-    seen: &Survey,
+    observed: &Survey,
     history: HistoryToKeep,
     physical: bool,
 ) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
-    let current = seen.api.revision(QUERY_TIMEOUT).await;
+    let current = observed.api.revision(QUERY_TIMEOUT).await;
     let current = current.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))?;
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
@@ -72,11 +72,15 @@ async fn compact_history(
         ));
         return Ok(());
     };
-    match seen.api.compact(revision, physical, invocation.remaining_time()).await {
+    match observed
+        .api
+        .compact(revision, physical, invocation.remaining_time())
+        .await
+    {
         Ok(()) => progress.report(format!(
             "compacted the history before revision {revision}. The cluster is at revision {current}"
         )),
-        // An earlier compaction did it, perhaps by this action.
+        // An earlier compaction, perhaps by this action, has reached this revision already.
         Err(error) if error.is_compacted() => {
             progress.report(format!("revision {revision} was compacted already"));
         }
@@ -85,6 +89,7 @@ async fn compact_history(
     Ok(())
 }
 
+/// The attribute that `history` was parsed from: `revision` or `keep`.
 fn source_attribute(history: HistoryToKeep) -> Field<i64> {
     match history {
         HistoryToKeep::FromRevision(_) => COMPACT.revision(),

@@ -1,4 +1,4 @@
-//! `etcd_defragment`: every member's database is written again without its free space, one after the other, the leader last.
+//! `etcd_defragment`: rewrites each member's database without its free space, one member at a time and the leader last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,6 @@ pub struct Defragment {
 }
 
 impl Defragment {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -40,7 +39,7 @@ impl Defragment {
             &backend.limits,
         )
         .await;
-        let freed = freed.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
+        let freed = freed.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
         let bytes = freed.iter().copied().fold(0, u64::saturating_add);
         progress.report(format!("{} freed on {} members", format_bytes(bytes), freed.len()));
         Ok(())
@@ -77,9 +76,9 @@ impl Backend for MaintenanceBackend<'_> {
         Some((name, in_use, free))
     }
 
-    async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
+    async fn defragment(&self, observed: &Survey, id: u64) -> Result<u64, Diagnostic> {
         let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
-        let name = server_name_or_id(seen, id);
+        let name = server_name_or_id(observed, id);
         let failed = |why: String| match invocation.remaining_time().is_zero() {
             true => invocation.timeout_error(&format!("The member on {name} was being defragmented: {why}")),
             false => invocation.cluster_error("was not defragmented", format!("The member on {name}: {why}.")),
@@ -104,17 +103,19 @@ impl Backend for MaintenanceBackend<'_> {
             .await
             .map_err(failed)?;
         let now = after.db_size.unwrap_or(0);
-        let won = before.db_size.unwrap_or(0).saturating_sub(now);
+        let freed_bytes = before.db_size.unwrap_or(0).saturating_sub(now);
         progress.report(format!(
             "{name}: {} now, {} freed",
             format_bytes(now),
-            format_bytes(won)
+            format_bytes(freed_bytes)
         ));
-        Ok(won)
+        Ok(freed_bytes)
     }
 }
 
-/// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that would cause them.
+/// Forces two backend commits on the member `name`, and returns how many bytes of its database are in use afterward.
+/// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that
+/// would cause them.
 async fn fresh_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
     let api = members.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
@@ -125,7 +126,8 @@ async fn fresh_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> O
     api.status(QUERY_TIMEOUT).await.ok()?.db_size_in_use
 }
 
-/// Waits until the member takes part in its quorum again, and has applied what was committed before.
+/// Waits until a defragmented member is part of the quorum again, and has applied all entries that were committed in
+/// the status `before`. Returns its new status.
 async fn wait_until_serving_again(
     invocation: &Invocation<'_>,
     api: &crate::etcd::api::MemberApi,

@@ -1,4 +1,4 @@
-//! `etcd_disarm_alarms`: an alarm is taken back when its reason is gone.
+//! `etcd_disarm_alarms`: disarms the alarms whose cause is resolved.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,9 +20,10 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// The action's own attributes.
+    /// The attributes that only `etcd_disarm_alarms` has.
     struct Arguments as DISARM {
-        /// Whether `CORRUPT` is disarmed too. Set it only after you replaced the member whose data differed. Default: false.
+        /// Whether `CORRUPT` is disarmed too. Set it only after you replaced the member whose data differed. Default:
+        /// false.
         corrupt: bool,
     }
 }
@@ -32,7 +33,6 @@ pub struct DisarmAlarms {
 }
 
 impl DisarmAlarms {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -41,17 +41,18 @@ impl DisarmAlarms {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
         let backend = invocation.connect_to_members(progress).await?;
-        let seen = invocation.survey(&backend.etcd_client).await?;
-        let alarms = raised_alarms(&invocation, &seen).await?;
-        // Under CORRUPT the lock is refused, and etcd ends no lease: the lock of a dead run would keep the alarm for ever.
+        let observed = invocation.survey(&backend.etcd_client).await?;
+        let alarms = raised_alarms(&invocation, &observed).await?;
+        // Under CORRUPT, etcd refuses the lock and ends no lease, so the lock of a dead run would keep the alarm
+        // forever.
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
-            return disarm_resolved_alarms(&backend, &seen, &alarms, corrupt).await;
+            return disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await;
         }
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
-        // Another run may have disarmed them while this one waited.
-        let outcome = match raised_alarms(&invocation, &seen).await {
-            Ok(alarms) => disarm_resolved_alarms(&backend, &seen, &alarms, corrupt).await,
+        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
+        // Another run may have disarmed the alarms while this run waited for its turn.
+        let outcome = match raised_alarms(&invocation, &observed).await {
+            Ok(alarms) => disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await,
             Err(error) => Err(error.into()),
         };
         turn.end().await;
@@ -59,14 +60,14 @@ impl DisarmAlarms {
     }
 }
 
-async fn raised_alarms(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
-    let alarms = seen.api.alarms(QUERY_TIMEOUT).await;
+async fn raised_alarms(invocation: &Invocation<'_>, observed: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+    let alarms = observed.api.alarms(QUERY_TIMEOUT).await;
     alarms.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))
 }
 
 async fn disarm_resolved_alarms(
     backend: &MaintenanceBackend<'_>,
-    seen: &Survey,
+    observed: &Survey,
     alarms: &BTreeSet<(u64, Alarm)>,
     corrupt: bool,
 ) -> Result<(), Diagnostics> {
@@ -76,14 +77,14 @@ async fn disarm_resolved_alarms(
     }
     let mut refused = Diagnostics::new();
     for (id, alarm) in alarms {
-        let listed = seen.members.iter().any(|one| one.id == *id);
+        let listed = observed.members.iter().any(|one| one.id == *id);
         let name = if listed {
-            server_name_or_id(seen, *id)
+            server_name_or_id(observed, *id)
         } else {
             unlisted_member_label(*id)
         };
         let fit = match alarm {
-                // Its database left with it.
+                // The member has left the cluster, and its full database with it.
                 Alarm::NoSpace if !listed => Ok(()),
                 Alarm::NoSpace => check_member_is_below_quota(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
@@ -109,7 +110,7 @@ async fn disarm_resolved_alarms(
                 refused.push(error.with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into())));
             }
             Ok(()) => {
-                let disarmed = seen.api.disarm_alarm(*id, *alarm, QUERY_TIMEOUT).await;
+                let disarmed = observed.api.disarm_alarm(*id, *alarm, QUERY_TIMEOUT).await;
                 disarmed.map_err(|error| invocation.cluster_error("still has the alarm", format!("{error}.")))?;
                 progress.report(format!("{name}: {alarm} is disarmed"));
             }
@@ -118,7 +119,7 @@ async fn disarm_resolved_alarms(
     if refused.has_errors() { Err(refused) } else { Ok(()) }
 }
 
-/// The name for the alarm of a member that isn't listed.
+/// How messages refer to the member `id` of an alarm, if the member list does not have that ID.
 fn unlisted_member_label(id: u64) -> String {
     if id == UNKNOWN_CORRUPT_MEMBER_ID {
         "the whole cluster".to_owned()

@@ -37,9 +37,10 @@ pub(super) struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
-    /// The one of a configuration.
+    /// Decodes the cluster and the timeout from an action's configuration.
     ///
     /// # Errors
+    ///
     /// If the configuration is invalid.
     pub(super) fn from_config(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
@@ -64,13 +65,14 @@ impl<'a> Invocation<'a> {
         })
     }
 
-    /// Talks to its members, with a certificate that one of its servers lends.
+    /// Returns a client for the cluster's members, with a certificate that is borrowed from one of its servers.
     ///
     /// # Errors
-    /// If none was reached.
+    ///
+    /// If no server was reached.
     pub(super) async fn connect_etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
-        let within = QUERY_TIMEOUT * 3;
-        client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, within)
+        let timeout = QUERY_TIMEOUT * 3;
+        client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, timeout)
             .await
             .map_err(|why| {
                 self.cluster_error(
@@ -81,18 +83,20 @@ impl<'a> Invocation<'a> {
             .map_err(|error| error.with_default_code(Some(RefusalCode::ActionUnreachable.into())))
     }
 
-    /// Asks all members at once.
+    /// Queries all members at once.
     ///
     /// # Errors
+    ///
     /// If there is no quorum.
     pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
         let survey = survey_for_member(etcd_client, "", None, &self.topology).await;
         survey.ok_or_else(|| self.maintenance_error(MaintenanceError::NoQuorum))
     }
 
-    /// Connects to the members, for the loops of [`crate::core::reconcile::maintenance`].
+    /// Connects to the members, and returns the backend for the loops of [`crate::core::reconcile::maintenance`].
     ///
     /// # Errors
+    ///
     /// If no server was reached.
     pub(super) async fn connect_to_members<'s>(
         &'s self,
@@ -110,10 +114,10 @@ impl<'a> Invocation<'a> {
         })
     }
 
-    /// The error for an action that ended early.
-    pub(super) fn maintenance_error(&self, obstacle: MaintenanceError<Diagnostic>) -> Diagnostic {
-        let code = obstacle.code();
-        let error = match obstacle {
+    /// Renders the error that ended a maintenance loop as a diagnostic with its code.
+    pub(super) fn maintenance_error(&self, loop_error: MaintenanceError<Diagnostic>) -> Diagnostic {
+        let code = loop_error.code();
+        let error = match loop_error {
             MaintenanceError::NoQuorum => self.cluster_error(
                 "has no quorum",
                 "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
@@ -158,7 +162,7 @@ impl<'a> Invocation<'a> {
         self.cluster_error("is being changed", format!("Nothing was done: {error}."))
     }
 
-    /// The servers that are named in `servers`, or all.
+    /// The servers that the action's `servers` argument names, or all servers of the cluster if it is not set.
     pub(super) fn selected_servers(&self, config: &Value) -> BTreeSet<String> {
         match config.known(COMMON.servers()) {
             Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
@@ -170,14 +174,15 @@ impl<'a> Invocation<'a> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
+    /// An error at the attribute `cluster`, with the summary "Cluster `<name>` `<what>`".
     pub(super) fn cluster_error(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
         Diagnostic::error(format!("Cluster {} {what}", self.cluster.name), detail).at(COMMON.cluster())
     }
 
-    /// `seen` says how far the action had come.
-    pub(super) fn timeout_error(&self, seen: &str) -> Diagnostic {
+    /// The error for an action whose `timeout` has expired. The given sentence describes how far the action got.
+    pub(super) fn timeout_error(&self, observed: &str) -> Diagnostic {
         let detail = format!(
-            "The action's `timeout` expired. {seen}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
+            "The action's `timeout` expired. {observed}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
         self.cluster_error("has an unfinished action", detail)

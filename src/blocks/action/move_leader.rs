@@ -1,4 +1,4 @@
-//! `etcd_move_leader`: another member leads.
+//! `etcd_move_leader`: transfers the leadership to another member.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// The action's own attributes.
+    /// The attributes that only `etcd_move_leader` has.
     struct Arguments as MOVE {
-        /// The server whose member is to become the leader. Default: a follower that has caught up, preferably in `leader_networks`, and nearest to a
-        /// majority.
+        /// The server whose member is to become the leader. Default: a follower that has caught up, preferably in
+        /// `leader_networks`, and nearest to a majority.
         server: String,
     }
 }
@@ -31,7 +31,6 @@ pub struct MoveLeader {
 }
 
 impl MoveLeader {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -40,8 +39,8 @@ impl MoveLeader {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let backend = invocation.connect_to_members(progress).await?;
         let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| invocation.maintenance_error(obstacle))?;
-        let outcome = choose_and_move_leader(&backend, &seen, config.known(MOVE.server())).await;
+        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
+        let outcome = choose_and_move_leader(&backend, &observed, config.known(MOVE.server())).await;
         turn.end().await;
         Ok(outcome?)
     }
@@ -49,12 +48,12 @@ impl MoveLeader {
 
 async fn choose_and_move_leader(
     backend: &MaintenanceBackend<'_>,
-    seen: &Survey,
-    wanted: Option<&str>,
+    observed: &Survey,
+    desired: Option<&str>,
 ) -> Result<(), Diagnostic> {
     let progress = backend.progress;
     let refused = |why: String| {
-        let at = if wanted.is_some() {
+        let at = if desired.is_some() {
             MOVE.server().untyped()
         } else {
             COMMON.cluster().untyped()
@@ -64,25 +63,25 @@ async fn choose_and_move_leader(
             .with_default_code(Some(RefusalCode::ActionNoLeaderCandidate.into()))
     };
     let preference = backend.etcd_client.leader_preference();
-    let mut members = surveyed_members(seen);
-    if wanted.is_none() {
+    let mut members = surveyed_members(observed);
+    if desired.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
-        let names: Vec<String> = seen.member_list.healthy_servers().into_iter().collect();
+        let names: Vec<String> = observed.member_list.healthy_servers().into_iter().collect();
         let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         exclude_disconnected_followers(
             &mut members,
-            seen.leader_id,
+            observed.leader_id,
             &disconnected_peers_by_member(&metrics).into_values().flatten().collect(),
         );
     }
-    let chosen = choose_next_leader(&members, seen.leader_id, wanted, &preference).map_err(refused)?;
+    let chosen = choose_next_leader(&members, observed.leader_id, desired, &preference).map_err(refused)?;
     let (from, leader) = (
-        server_name_or_id(seen, seen.leader_id),
-        server_name_or_id(seen, chosen.unwrap_or(seen.leader_id)),
+        server_name_or_id(observed, observed.leader_id),
+        server_name_or_id(observed, chosen.unwrap_or(observed.leader_id)),
     );
     match chosen {
         Some(id) => {
-            backend.transfer_leadership(seen, id).await?;
+            backend.transfer_leadership(observed, id).await?;
             progress.report(format!("the leadership moved from {from} to {leader}"));
         }
         None => progress.report(format!("{from} is already the leader")),

@@ -1,4 +1,4 @@
-//! `etcd_restart`: the members are restarted one after the other, under the rules of any restart.
+//! `etcd_restart`: restarts the members one at a time, under the same safety rules as any other restart.
 
 mod reboot;
 
@@ -36,15 +36,17 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-/// The default `timeout` with reboots. A physical machine may need ten minutes.
+/// The action's default `timeout` if `reboot` is set. A physical machine may need ten minutes to reboot.
 const DEFAULT_TIMEOUT_WITH_REBOOTS: Duration = Duration::from_secs(3600);
 
 attributes! {
-    /// The attributes that only this action has.
+    /// The attributes that only `etcd_restart` has.
     struct Arguments as RESTART {
-        /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then defaults to `1h`.
+        /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then
+        /// defaults to `1h`.
         reboot: bool,
-        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. The action does not protect the quorum or the workloads of those services.
+        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. The action does not
+        /// protect the quorum or the workloads of those services.
         allow_shared_machines: bool,
     }
 }
@@ -54,7 +56,6 @@ pub struct Restart {
 }
 
 impl Restart {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -86,7 +87,7 @@ impl Restart {
             &members.limits,
         )
         .await;
-        Ok(restarted.map_err(|obstacle| invocation.maintenance_error(obstacle))?)
+        Ok(restarted.map_err(|loop_error| invocation.maintenance_error(loop_error))?)
     }
 }
 
@@ -99,14 +100,14 @@ fn restart_failed_error(invocation: &Invocation<'_>, name: &str, why: &dyn Displ
     )
 }
 
-/// The members, with the way in which they are restarted.
+/// The backend of the rolling restart. It restarts each member's service, or reboots its machine if `rebooter` is set.
 struct RestartBackend<'a> {
     members: &'a MaintenanceBackend<'a>,
     rebooter: Option<Rebooter<'a>>,
 }
 
 impl RestartBackend<'_> {
-    /// The closed peer ports between this member and those that answered `before`.
+    /// The closed peer ports between the member `name` and the members that were healthy in the survey `before`.
     async fn closed_peer_ports(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
         closed_ports::find_closed_ports_of_member(
             &self.members.etcd_client,
@@ -174,16 +175,16 @@ impl Backend for RestartBackend<'_> {
             .map_err(|error| restart_failed_error(invocation, name, &error))?;
         let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, false).await;
         let host = host.map_err(|error| restart_failed_error(invocation, name, &error))?;
-        let seen = observe_service::observe_member_service(
+        let observed = observe_service::observe_member_service(
             &host,
             &invocation.cluster,
             &unit_name(invocation.topology.cluster_name()),
         )
         .await;
-        let sight = seen
+        let observation = observed
             .map_err(|error| restart_failed_error(invocation, name, &error))?
             .member;
-        if sight.is_running && !sight.has_data {
+        if observation.is_running && !observation.has_data {
             return Err(invocation.maintenance_error(MaintenanceError::RestartRefused {
                 server: name.to_owned(),
                 refusal: MemberRefusal::WalDeleted,
@@ -239,12 +240,12 @@ impl Backend for RestartBackend<'_> {
     }
 
     async fn check_peer_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
-        let (mut closed, answer) = tokio::join!(
+        let (mut closed, response) = tokio::join!(
             self.closed_peer_ports(name, before),
             self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
         );
         // A member that is still starting may not listen yet.
-        closed.retain(|one| answer.is_ok() || one.outcome != DialResult::Refused);
+        closed.retain(|one| response.is_ok() || one.outcome != DialResult::Refused);
         if closed.is_empty() {
             return Ok(());
         }

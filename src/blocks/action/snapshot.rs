@@ -1,4 +1,4 @@
-//! `etcd_snapshot`: a snapshot when the user asks for it, or before something else happens.
+//! The action `etcd_snapshot`: takes a snapshot on request, or when another change triggers it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 
-/// How many bytes are between two lines of progress.
+/// How many bytes of a snapshot are received between two progress messages.
 const BYTES_PER_PROGRESS_LINE: u64 = 256 * 1024 * 1024;
 
 pub struct Snapshot {
@@ -24,7 +24,6 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -37,18 +36,18 @@ impl Snapshot {
     ) -> Result<Diagnostics, Diagnostics> {
         let invocation = Invocation::from_config(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
-        let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
-        let place = wanted
+        let desired = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
+        let place = desired
             .destination()
             .ok_or_else(|| unread("neither path nor directory is set".to_owned()))?;
-        let said = AtomicU64::new(0);
+        let reported = AtomicU64::new(0);
         let taking = SnapshotJob {
             connections: &self.connections,
             cluster: &invocation.cluster,
             topology: &invocation.topology,
             requested_member: config.known(SNAPSHOT.member()),
             destination: &place,
-            age_recipients: wanted.age_recipients.clone(),
+            age_recipients: desired.age_recipients.clone(),
             stop_token: &context.stop,
             on_progress: &|step| match step {
                 Step::MemberChosen(member) => {
@@ -56,7 +55,7 @@ impl Snapshot {
                 }
                 Step::BytesWritten(written, total) => {
                     let lines = written / BYTES_PER_PROGRESS_LINE;
-                    if said.swap(lines, Ordering::Relaxed) < lines {
+                    if reported.swap(lines, Ordering::Relaxed) < lines {
                         progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
                     }
                 }
@@ -82,7 +81,7 @@ impl Snapshot {
             .prune(
                 &place,
                 invocation.cluster.snapshot_name_and_cutoff(),
-                wanted.retention(),
+                desired.retention(),
                 &taken.file,
             )
             .await;

@@ -1,4 +1,4 @@
-//! A client's certificate is issued by the cluster's authority for clients.
+//! Issues a client certificate from the cluster's client CA.
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -21,7 +21,7 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
-    /// The configuration with what was issued.
+    /// Returns `config` with the computed attributes set: the certificate, its private key, the CA and the expiry time.
     pub fn into_value(self, mut config: Value) -> Value {
         config.set(CERTIFICATE.certificate_pem(), self.certificate);
         config.set(CERTIFICATE.private_key_pem(), self.private_key.expose());
@@ -34,10 +34,11 @@ impl IssuedCertificate {
     }
 }
 
-/// Issues what the configuration asks for.
+/// Issues the client certificate that `config` describes.
 ///
 /// # Errors
-/// If the authority or its key is not there.
+///
+/// If the cluster has no client CA, or the CA's private key is not available.
 pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertificate, Diagnostic> {
     let text = |field: Field<String>| config.known(field).map(str::to_owned);
     let client = CERTIFICATE.cluster().certificate_authorities().client();
@@ -58,7 +59,8 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
     let key = given
         .or_else(|| text(client.private_key()))
         .or_else(|| connections.ca_keys(&name).client_private_key);
-    // Without the old key, the new CA of a rotation issues from the first step on, in which the members come to trust it.
+    // Without the old CA's key, the new CA of a rotation issues certificates from the first step on, in which the
+    // members start to trust it.
     let (issuer, key) = match (key, text(client.next_certificate())) {
         (None, Some(next)) => (next, text(client.next_private_key())),
         (key, _) => (certificate.clone(), key),

@@ -1,4 +1,4 @@
-//! The configuration of a client's certificate.
+//! Validates and parses the configuration of a client certificate.
 
 use time::Duration;
 
@@ -10,10 +10,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// How long an ephemeral one is good for: longer than any run.
+/// The default lifetime of an ephemeral client certificate: longer than any Terraform run.
 const DEFAULT_EPHEMERAL_LIFETIME: Duration = Duration::hours(24);
 
-/// Checks what is known of a configuration.
+/// Validates the known values of a client certificate's configuration: that the cluster has TLS, and `lifetime` and
+/// `renew_before`.
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = |name: Field, summary: &str, detail: &str| Diagnostic::error(summary, detail).at(name);
@@ -47,10 +48,11 @@ pub fn validate(config: &Value) -> Diagnostics {
     diagnostics
 }
 
-/// `lifetime` or `renew_before` of the configuration.
+/// Parses the attribute `name`, which is `lifetime` or `renew_before`. `None` if it is unset or unknown.
 ///
 /// # Errors
-/// If it is no duration, or out of its bounds.
+///
+/// If the value is not a duration, or is out of range.
 pub fn parse_duration_attribute(config: &Value, name: Field<String>) -> Result<Option<Duration>, Diagnostic> {
     let Some(text) = config.known(name) else {
         return Ok(None);
@@ -61,14 +63,16 @@ pub fn parse_duration_attribute(config: &Value, name: Field<String>) -> Result<O
         CLIENT_RENEW_BEFORE_RANGE
     };
     let read = range.parse_attribute(text, &format!("Invalid {name}"), name.to_path())?;
-    // The ranges are far within what a calendar can count.
+    // Both ranges are far below the largest calendar duration, so the conversion does not fail.
     Ok(Some(Duration::try_from(read).unwrap_or(DEFAULT_LEAF_LIFETIME)))
 }
 
-/// How long a certificate is to be valid. Only the ephemeral one has no `renew_before`.
+/// How long a new certificate is valid: `lifetime`, or the default. The ephemeral resource has a shorter default, and
+/// is recognized by its lack of `renew_before`.
 ///
 /// # Errors
-/// If it is no duration.
+///
+/// If `lifetime` is not a duration.
 pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
     let stored = config
         .as_map()
@@ -81,10 +85,11 @@ pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
     Ok(parse_duration_attribute(config, CERTIFICATE.lifetime())?.unwrap_or(default))
 }
 
-/// How long before its end a certificate of the state is renewed.
+/// How long before its expiry a stored certificate is renewed: `renew_before`, or a third of the lifetime.
 ///
 /// # Errors
-/// If it is no duration.
+///
+/// If either attribute is not a duration.
 pub fn renew_before(config: &Value) -> Result<Duration, Diagnostic> {
     let lifetime = lifetime(config)?;
     Ok(parse_duration_attribute(config, CERTIFICATE.renew_before())?.unwrap_or(lifetime / 3))
@@ -96,15 +101,15 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_always_due_is_refused() {
-        let said = |lifetime: &str, before: &str| {
+        let reported = |lifetime: &str, before: &str| {
             let config = Value::object([("lifetime", lifetime.into()), ("renew_before", before.into())]);
-            let mut said = crate::plugin::schema::run_validators(&CERTIFICATE.attributes(), &config);
-            said.append(validate(&config));
-            said.iter().map(|one| one.detail.clone()).collect::<Vec<_>>()
+            let mut reported = crate::plugin::schema::run_validators(&CERTIFICATE.attributes(), &config);
+            reported.append(validate(&config));
+            reported.iter().map(|one| one.detail.clone()).collect::<Vec<_>>()
         };
-        assert_eq!(said("48h", "47h59m59s"), Vec::<String>::new());
-        assert!(said("48h", "48h")[0].contains("shorter than `lifetime`"));
-        assert!(said("10000y", "1h")[0].contains("from 1m to 3650d"));
-        assert!(said("0s", "1h")[0].contains("from 1m to 3650d"));
+        assert_eq!(reported("48h", "47h59m59s"), Vec::<String>::new());
+        assert!(reported("48h", "48h")[0].contains("shorter than `lifetime`"));
+        assert!(reported("10000y", "1h")[0].contains("from 1m to 3650d"));
+        assert!(reported("0s", "1h")[0].contains("from 1m to 3650d"));
     }
 }

@@ -25,15 +25,15 @@ use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
 attributes! {
-    /// The data source.
+    /// The attributes of the data source `etcd_keys`.
     struct KeysAttributes as KEYS {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The single key to read. Set either `key` or `prefix`.
         key: String,
         /// The prefix of the keys to read. `""` reads all keys. The limit is 10,000 keys and 2 MiB in total.
         prefix: String,
-        /// The values, by their full keys. A key that does not exist is not in the map. A value that can't be a Terraform string is null here, and is in
-        /// `values_base64`.
+        /// The values, by their full keys. A key that does not exist is not in the map. A value that can't be a
+        /// Terraform string is null here, and is in `values_base64`.
         values: BTreeMap<String, String> [computed, verbatim],
         /// The values in base64, by their full keys. This works for arbitrary bytes.
         values_base64: BTreeMap<String, String> [computed, verbatim],
@@ -82,7 +82,8 @@ impl Keys {
     }
 }
 
-/// A name that the configuration has written passes with any characters.
+/// Converts the key's bytes to its name in `values`, and refuses a key that is not safe text. A key that equals the
+/// configured `key` or `prefix` is accepted with any characters.
 fn key_as_text<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> {
     let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
     match asked.filter(|asked| asked.as_bytes() == key) {

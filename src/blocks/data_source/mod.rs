@@ -1,4 +1,4 @@
-//! The data sources, one folder each. They change nothing.
+//! The data sources, one module each. They change nothing.
 
 pub mod cluster_status;
 pub mod keys;

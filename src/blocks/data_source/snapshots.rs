@@ -1,4 +1,4 @@
-//! `etcd_snapshots`: the snapshots in a bucket or folder. It needs no server and no state.
+//! `etcd_snapshots`: the snapshots in a bucket or directory. It needs no server and no state.
 
 use std::sync::Arc;
 
@@ -15,27 +15,30 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::store::ListedSnapshot;
 
-/// The state holds each one.
+/// The maximum length of the attribute `snapshots`, since the state stores every element.
 const MAX_LISTED_SNAPSHOTS: usize = 1000;
 /// The revision of a cluster that was never written to.
 const EMPTY_CLUSTER_REVISION: i64 = 1;
-/// Servers name a snapshot when it begins, by their own clocks. So the revisions of one cluster may be out of order within this time.
+/// Two snapshots of one cluster that are less than this time apart may have their revisions out of order. Servers name
+/// a snapshot when it begins, by their own clocks.
 const ORDER_TOLERANCE: time::Duration = time::Duration::minutes(15);
 
 attributes! {
-    /// The data source.
+    /// The attributes of the data source `etcd_snapshots`.
     struct SnapshotsAttributes as SNAPSHOTS {
-        /// Where to look for snapshots: `s3://bucket/prefix` with everything below it, or one directory on the machine that runs Terraform.
+        /// Where to look for snapshots: `s3://bucket/prefix` with everything below it, or one directory on the machine
+        /// that runs Terraform.
         directory: String [required, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required],
         /// Up to 1000 snapshots, the newest first.
         snapshots: Vec<StoredSnapshot> [computed],
-        /// The newest of `snapshots`. Snapshots of an empty cluster are skipped if an older snapshot has data. Null if there is no snapshot.
+        /// The newest of `snapshots`. Snapshots of an empty cluster are skipped if an older snapshot has data. Null if
+        /// there is no snapshot.
         newest: StoredSnapshot [computed],
     }
 
-    /// One snapshot.
+    /// One snapshot in the bucket or directory: an element of the attribute `snapshots`, or `newest`.
     struct StoredSnapshot as STORED {
         /// The path of the snapshot, for `restore.snapshot_file`.
         file: String [computed, verbatim],
@@ -70,13 +73,14 @@ fn snapshot_value(listed: &ListedSnapshot) -> Value {
     })
 }
 
-/// The warning if the latest snapshot can't be a later one of the cluster that took an older one.
+/// A warning if the newest snapshot has a lower revision than an older one, so that it can't come from the same cluster
+/// history.
 fn revision_dropped_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let latest = oldest_first.last()?;
-    let folder = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
+    let dir = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(dir, _)| dir.to_owned());
     let is_before = |one: &&ListedSnapshot| {
         latest.name.revision == EMPTY_CLUSTER_REVISION
-            || folder(one) == folder(latest)
+            || dir(one) == dir(latest)
             || one.name.taken_at + ORDER_TOLERANCE < latest.name.taken_at
     };
     let before = oldest_first
@@ -106,11 +110,11 @@ impl DataSource for Snapshots {
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
-        let [folder, cluster] =
+        let [dir, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
-        let store = self.connections.snapshot_stores().for_path(folder);
+        let store = self.connections.snapshot_stores().for_path(dir);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
-        match store.list_snapshots(folder, cluster, clock::now()).await {
+        match store.list_snapshots(dir, cluster, clock::now()).await {
             Ok(listed) => {
                 let newest = listed
                     .iter()
@@ -130,7 +134,7 @@ impl DataSource for Snapshots {
             }
             Err(error) => {
                 let detail =
-                    format!("{folder} can't be read: {error}. Check `directory`, and that the provider may read it.");
+                    format!("{dir} can't be read: {error}. Check `directory`, and that the provider may read it.");
                 diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
             }
         }

@@ -1,4 +1,4 @@
-//! `ephemeral "etcd_client_certificate"`: a certificate for a client, with its key, that no state ever has.
+//! `ephemeral "etcd_client_certificate"`: a client certificate and its private key, which are never stored in a state.
 
 use std::sync::Arc;
 
@@ -17,7 +17,6 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// The block, with what the provider was configured with.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }

@@ -1,4 +1,5 @@
-//! `etcd_k3s_kubeconfig`: credentials of a k3s cluster for `kubectl` and other providers, read from a server and stored nowhere.
+//! `etcd_k3s_kubeconfig`: credentials of a k3s cluster for `kubectl` and other providers, read from a server and stored
+//! nowhere.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +20,15 @@ use crate::plugin::value::{Value, from_value};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 attributes! {
-    /// The ephemeral resource.
+    /// The attributes of the ephemeral resource `etcd_k3s_kubeconfig`.
     struct KubeconfigAttributes as KUBECONFIG {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         cluster: K3sClusterModel [required, nested(vec![
             K3S_CLUSTER.name().as_described_input("The name of the cluster.").required(),
             K3S_CLUSTER.servers().as_described_input("The servers of the cluster, by name.").required(),
         ])],
-        /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is unknown until k3s is
-        /// installed, or a key of the cluster's `servers`.
+        /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either
+        /// `etcd_k3s_server.<name>.id`, which is unknown until k3s is installed, or a key of the cluster's `servers`.
         server: String [required],
         /// The URL of the API server in the kubeconfig.
         url: String [computed],
@@ -41,7 +42,6 @@ pub struct K3sKubeconfig {
 }
 
 impl K3sKubeconfig {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }

@@ -1,6 +1,7 @@
 //! Connections as data, for firewalls: `peer_flows`, `k3s_flows` and `access_flows`.
 //!
-//! A plan knows the keys of these maps before any machine exists, since they are made of names alone. An address may come later.
+//! A plan knows the keys of these maps before any machine exists, since the keys consist only of names. An address may
+//! be unknown until the apply.
 
 use std::collections::BTreeMap;
 
@@ -167,7 +168,7 @@ impl Function for AccessFlows {
     }
 }
 
-/// The one option of `k3s_flows`.
+/// The value of `remote_agents` in the `options` argument of `k3s_flows`. Any other option is an error.
 fn remote_agents_option(options: &Value) -> Result<&Value, FunctionError> {
     let known = K3S_CLUSTER.remote_agents().as_str();
     match options.as_map().into_iter().flatten().find(|(name, _)| *name != known) {
@@ -179,7 +180,7 @@ fn remote_agents_option(options: &Value) -> Result<&Value, FunctionError> {
     }
 }
 
-/// The servers before all of their addresses are known.
+/// The function parameter `servers`, in a form that also accepts servers whose addresses are still unknown.
 fn servers_parameter_with_unknowns() -> Parameter {
     Parameter {
         allows_unknown: true,
@@ -200,7 +201,8 @@ fn call_with_validated_servers(
     }
 }
 
-/// The servers by name, if their networks are known. Their other known attributes get the same checks as a cluster's servers.
+/// Validates the known attributes of the argument `servers` like those of a cluster's servers, and returns the servers
+/// by name. `None` while a server or its network is unknown.
 fn validated_servers(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, FunctionError> {
     if servers.is_unknown() {
         return Ok(None);

@@ -89,7 +89,7 @@ impl Function for PeerAddresses {
 pub struct TopologyDiagram;
 
 attributes! {
-    /// The result of `topology_diagram`.
+    /// The result of the function `topology_diagram`: the same diagram as Mermaid and as SVG.
     struct DiagramFormats as PICTURES {
         mermaid: String,
         svg: String,
@@ -158,7 +158,8 @@ fn servers_and_viewer_parameters() -> Vec<Parameter> {
     ]
 }
 
-/// The viewer's addresses for all servers; `None` while an address is unknown.
+/// The addresses that one server uses for all servers, from the function arguments `servers` and `viewer`. `None` while
+/// an address is unknown.
 fn viewer_peer_addresses(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {
@@ -184,7 +185,7 @@ fn argument_error(argument: i64, message: String) -> FunctionError {
     }
 }
 
-/// The first argument, checked as a whole; `None` while an address is unknown.
+/// Parses and validates a function's argument `servers` as a topology. `None` while an address is unknown.
 fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let Some(entries) = servers.as_map() else {
         return Err(argument_error(
@@ -221,7 +222,7 @@ fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
         let at = problem.path.as_ref().map(ToString::to_string).unwrap_or_default();
         return Err(argument_error(0, format!("{at}: {}", problem.detail)));
     }
-    // Neither name nor domain is part of what is asked for.
+    // No function's result depends on the cluster's name or domain.
     let cluster = ClusterName::parse("etcd").map_err(|error| argument_error(0, error.to_string()))?;
     let domain = Domain::default_for_cluster(&cluster);
     let checked = Topology::new(cluster, domain, Scheme::Https, parsed);

@@ -21,7 +21,7 @@ pub(crate) struct ImportTarget {
     pub server: String,
     /// All servers of the cluster by name, as `etcd_cluster.servers` has them, without host keys.
     pub servers: Value,
-    /// The service that runs its members, if this provider did not make it.
+    /// The service that runs the cluster's members, if this provider did not create the cluster.
     pub adopted_from: Option<String>,
 }
 
@@ -34,7 +34,8 @@ pub(crate) fn member_identity_attributes() -> Vec<Attribute> {
     ]
 }
 
-/// The same of a state. The servers are for the import only: they come and go.
+/// Returns the resource identity of a member or a k3s server from its state. Its `servers` are null: they are only for
+/// the import, and change over time.
 pub(crate) fn member_identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         cluster: state.get(MEMBER.cluster().name()).clone(),
@@ -43,10 +44,11 @@ pub(crate) fn member_identity_from_state(state: &Value) -> Value {
     })
 }
 
-/// Parses the import of an `etcd_server`: its arguments.
+/// Parses the import ID or identity of an `etcd_server` into its arguments.
 ///
 /// # Errors
-/// If the ID is none.
+///
+/// If the ID is invalid.
 pub(crate) fn parse_server_import(request: &ImportRequest) -> Result<Value, Diagnostics> {
     let example = r#"jsonencode({ name = "a1", network = "office", private_address = "10.0.0.11", public_address = "203.0.113.11" })"#;
     let what = "etcd_server";
@@ -69,7 +71,7 @@ pub(crate) fn parse_server_import(request: &ImportRequest) -> Result<Value, Diag
 /// Parses the import of a cluster: `what` is `etcd_cluster` or `etcd_k3s_cluster`.
 ///
 /// # Errors
-/// If ID or identity is none.
+/// If the ID or identity is invalid.
 pub(crate) fn parse_cluster_import(request: &ImportRequest, what: &str) -> Result<ImportTarget, Diagnostics> {
     let example = r#"jsonencode({ name = "main", servers = local.servers })"#;
     let given = decode_id_or_identity(request, &[IDENTITY.name()], what, example)?;
@@ -105,10 +107,11 @@ pub(crate) fn parse_member_import(request: &ImportRequest, what: &str) -> Result
     Ok(given)
 }
 
-/// Parses the import of something in a cluster: with a name, where a cluster has several.
+/// Parses the import of a key, user, role or access control. With `named`, it also returns the entity's name.
 ///
 /// # Errors
-/// If ID or identity is none.
+///
+/// If the ID or identity is invalid.
 pub(crate) fn parse_entity_import(
     request: &ImportRequest,
     what: &'static str,
@@ -134,7 +137,7 @@ pub(crate) fn parse_entity_import(
     Ok((given, name))
 }
 
-/// The ID, or the identity with its servers decoded.
+/// Returns the fields of the import: its JSON ID decoded, or else its identity with `servers` decoded.
 fn decode_id_or_identity(
     request: &ImportRequest,
     texts: &[Field<String>],
@@ -176,13 +179,13 @@ fn required_string(given: &Value, name: Field<String>, what: &str, example: &str
     })
 }
 
-/// Whether this can be the name of a service, and is no option of `systemctl`'s.
+/// Whether `name` is a valid service name that `systemctl` would not take for an option.
 pub(crate) fn is_valid_service_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
     !name.is_empty() && !name.starts_with('-') && name.bytes().all(plain)
 }
 
-/// The name of a service, with its ending.
+/// Returns the import's `adopted_from` as a unit name that ends in `.service`, or `None` if it is not set.
 fn adopted_from_unit(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
     let Some(name) = given.known(IDENTITY.adopted_from()) else {
         return Ok(None);
@@ -196,7 +199,7 @@ fn adopted_from_unit(given: &Value, what: &str) -> Result<Option<String>, Diagno
     Ok(Some(format!("{name}{ending}")))
 }
 
-/// The servers with what the configuration has by default; the key is the name.
+/// Returns the import's `servers` with the default ports filled in. A server's name defaults to its key.
 fn servers_with_defaults(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostics> {
     let mut servers = given.as_map().cloned().unwrap_or_default();
     if servers.is_empty() {

@@ -24,7 +24,7 @@ use crate::plugin::value::Value;
 
 const READ_BACK_SCRIPT: Fragment = Fragment::commands(include_str!("k3s.sh"), &[REPORT_K3S_FUNCTIONS]);
 
-/// A cluster as read from its servers.
+/// A k3s cluster as read from its servers.
 pub(crate) struct ImportedK3sCluster {
     /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
     pub cluster_attributes: Value,
@@ -41,13 +41,13 @@ pub(crate) struct ImportedK3sServer {
     token: Option<Secret>,
     agent_token: Option<Secret>,
     private_flannel: bool,
-    /// Its options, as this provider wrote them.
+    /// The file of k3s options that this provider wrote on the server.
     pub options_yaml: Option<String>,
-    /// The program that it starts.
+    /// The path of the k3s binary that the server starts.
     pub binary_path: Option<String>,
-    /// The object of Terraform's that it belongs to.
+    /// The Terraform object that owns this k3s server.
     pub owning_object: Option<TerraformObjectId>,
-    /// The token for agents.
+    /// The token with which agents join through this server.
     pub join_token: Option<Secret>,
 }
 
@@ -57,16 +57,18 @@ impl ImportedK3sServer {
         options.get(name)?.as_str().map(str::to_owned)
     }
 
-    /// The address of its member: etcd has stored it, and k3s has it as an option.
+    /// Returns the address of the server's etcd member: k3s' option `node-ip`, or else the address that the provider
+    /// recorded on the server.
     fn member_address(&self) -> Option<Ipv4Addr> {
         let option = self.k3s_option("node-ip").and_then(|address| address.parse().ok());
         option.or(self.extra_member_address)
     }
 }
 
-/// Asks all servers of a k3s cluster of this provider. Changes nothing.
+/// Reads a k3s cluster that this provider created from all of its servers. Changes nothing.
 ///
 /// # Errors
+///
 /// If it can't be imported.
 pub(crate) async fn read_cluster(
     connections: &Connections,
@@ -109,7 +111,7 @@ pub(crate) async fn read_cluster(
     })
 }
 
-/// Combines the servers' answers. The error says why they are not one cluster.
+/// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
 fn merge_into_cluster(
     name: &str,
     given: &Value,
@@ -202,7 +204,8 @@ fn merge_into_cluster(
     }))
 }
 
-/// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
+/// Infers the attribute `pool` from the member addresses that are not the servers' private addresses. No server records
+/// the prefix length, so it is assumed to be 24.
 fn infer_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
     let default = VirtualAddressPool::parse(DEFAULT_ADDRESS_POOL).ok();

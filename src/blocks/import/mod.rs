@@ -1,7 +1,8 @@
 //! Import: reads an existing cluster back from the servers that the user names.
 //!
-//! Addresses and networks are the user's knowledge: no server knows how others see it. All else is on the servers: the
-//! token, the domain, the options, the founding set, the authorities' certificates. Their private keys are not.
+//! The user has to supply addresses and networks, since no server knows how others reach it. Everything else is on the
+//! servers: the token, the domain, the options, the initial members, and the CA certificates. The CAs' private keys are
+//! not.
 
 mod foreign;
 pub(crate) mod import_id;
@@ -30,7 +31,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
-/// How long a server may take to answer.
+/// How long to wait for the connection to a server during an import.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_BACK_SCRIPT: Fragment =
     Fragment::commands(include_str!("read_back.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
@@ -40,12 +41,12 @@ pub(crate) struct ImportedCluster {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
     pub cluster_attributes: Value,
     pub members: BTreeMap<String, ImportedMember>,
-    /// Whether the members advertise client URLs of a kind that the provider does not have.
+    /// Whether the members advertise client URLs of a kind that `advertise_to_clients` can't express.
     pub has_unsupported_client_urls: bool,
 }
 
 impl ImportedCluster {
-    /// Reads `advertise_to_clients` from the members' client URLs.
+    /// Builds the imported cluster, and infers `advertise_to_clients` from the members' client URLs.
     fn new(mut cluster_attributes: Value, members: BTreeMap<String, ImportedMember>) -> Self {
         let urls = members
             .iter()
@@ -68,10 +69,10 @@ impl ImportedCluster {
 /// A member as read from its server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedMember {
-    /// Its host key and that of its bastion, as `etcd_server` pins them.
+    /// The host keys of the member's server and of its bastion, as `etcd_server` pins them.
     host_keys: PresentedHostKeys,
     cluster_token: Option<String>,
-    /// The object of Terraform's that it belongs to.
+    /// The Terraform object that owns the member.
     pub owning_object: Option<TerraformObjectId>,
     pub configuration: Option<String>,
     bootstrap_configuration: Option<String>,
@@ -80,30 +81,32 @@ pub(crate) struct ImportedMember {
     ca_pems: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
     pub executable: Option<String>,
-    /// The version that it says it is.
+    /// The version that the member's executable reports.
     pub version: Option<String>,
-    /// Where its data is to be, of a member that was made by other means; and the rest, which its configuration does not tell then.
+    /// The desired data directory of a member that this provider did not create. Only such a member has this field and
+    /// `config`, which no configuration file of the provider's tells.
     pub data_dir: Option<String>,
     pub extra_options: BTreeMap<String, String>,
-    /// etcd's IDs, in hexadecimal.
+    /// The member's etcd ID, in hexadecimal.
     pub member_id: Option<String>,
-    /// Of its cluster.
+    /// The etcd ID of the member's cluster, in hexadecimal.
     pub cluster_id: Option<String>,
-    /// As the member list has it.
+    /// The member's peer URLs in the member list, separated by commas.
     pub peer_url: Option<String>,
-    /// The client URLs that it advertises.
+    /// The client URLs that the member advertises, separated by commas.
     pub client_url: Option<String>,
     /// The names in the member's old certificate for clients that the new one will lack.
     pub lost_certificate_names: Vec<String>,
-    /// Its options that have no effect.
+    /// The member's etcd options that have no effect, and are not imported.
     pub dropped_options: Vec<String>,
     adopted_from: Option<String>,
     pub snapshots: Value,
 }
 
-/// Looks at a cluster of this provider's, or at one that was made by other means.
+/// Reads the cluster to import from its servers, whether this provider created it or it is to be adopted.
 ///
 /// # Errors
+///
 /// If it can't be imported.
 pub(crate) async fn read_cluster(
     connections: &Connections,
@@ -115,10 +118,11 @@ pub(crate) async fn read_cluster(
     }
 }
 
-/// Asks all servers that are given for a cluster.
+/// Runs `ask` on each of the import's servers, and returns the results by server name.
 ///
 /// # Errors
-/// If a server does not answer.
+///
+/// If a server does not respond.
 pub(crate) async fn query_all_servers<T, F>(
     connections: &Connections,
     name: &str,
@@ -151,7 +155,7 @@ where
     Ok(found)
 }
 
-/// The servers with the host keys that they showed, as `etcd_server` pins them.
+/// Returns `servers` with the host keys that they presented, as `etcd_server` pins them.
 pub(crate) fn with_pinned_host_keys<'k>(
     servers: &Value,
     keys: impl Iterator<Item = (&'k String, &'k PresentedHostKeys)>,
@@ -165,7 +169,8 @@ pub(crate) fn with_pinned_host_keys<'k>(
     pinned
 }
 
-/// The response for what runs on one server, with the object of Terraform's that it belongs to.
+/// Builds the import response for a member or a k3s server. Its private state records the Terraform object that owns
+/// it.
 pub(crate) fn member_import_response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
     let object = found.as_ref().ok().map(|(_, object)| {
         PrivateState::for_object(object.clone())
@@ -189,12 +194,12 @@ fn snapshots_attribute(schedule: Option<&str>, keep: Option<&str>, directory: Op
         schedule,
         keep,
         directory,
-        // Its key is on no server in a form that a state could have.
+        // No server has the bucket's key in a form that a state could hold.
         s3: Value::Null
     })
 }
 
-/// Asks all servers of a cluster of this provider's.
+/// Reads a cluster that this provider created from all of its servers.
 async fn read_provider_made_cluster(
     connections: &Connections,
     name: &str,
@@ -207,7 +212,7 @@ async fn read_provider_made_cluster(
         let output = host.run_checked(&script).await?;
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
-        let authority = |kind: &'static str| Some((kind, decoded(kind)?));
+        let ca = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(ImportedMember {
             host_keys: PresentedHostKeys::with_machine_revision(&host).await?,
             cluster_token: text("token"),
@@ -218,7 +223,7 @@ async fn read_provider_made_cluster(
             bootstrap_configuration: decoded("founding"),
             bootstrapped_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::parse_rfc3339(time).is_some()),
-            ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
+            ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(ca).collect(),
             leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable: text("binary"),
             version: text("version"),
@@ -237,17 +242,17 @@ async fn read_provider_made_cluster(
     Ok(ImportedCluster::new(cluster, members))
 }
 
-/// The one error that an import has.
+/// Builds the error that `what` can't be imported, with `problem` as its detail.
 pub(crate) fn import_error(what: &str, problem: &str) -> Diagnostics {
     Diagnostic::error(format!("{what} can't be imported"), problem).into()
 }
 
-/// The same, if the servers are the reason, and not the user's ID.
+/// Builds an import error with a code, for a problem with the servers rather than with the user's import ID.
 pub(crate) fn import_error_with_code(code: RefusalCode, what: &str, problem: &str) -> Diagnostics {
     import_error(what, problem).with_default_code(code.into())
 }
 
-/// Combines the servers' answers. The error says why they are not one cluster.
+/// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
 fn merge_into_cluster(
     name: &str,
     servers: &Value,
@@ -298,7 +303,7 @@ fn merge_into_cluster(
              of each server in `servers` is the server's name."
         ));
     };
-    let authority = |kind: &'static str| {
+    let ca = |kind: &'static str| {
         let certificate = members.values().find_map(|member| member.ca_pems.get(kind));
         let certificate = certificate.map(String::as_str);
         object!(AUTHORITY {
@@ -316,10 +321,10 @@ fn merge_into_cluster(
                 .to_owned(),
         );
     }
-    let authorities = if secured {
+    let cas = if secured {
         object!(AUTHORITIES {
-            peer: authority("peer-ca"),
-            client: authority("client-ca")
+            peer: ca("peer-ca"),
+            client: ca("client-ca")
         })
     } else {
         Value::Null
@@ -334,7 +339,7 @@ fn merge_into_cluster(
         Value::from(number.unwrap_or_else(|| i64::from(default)))
     };
     let adopted_from = members.values().find_map(|member| member.adopted_from.clone());
-    // An adopted cluster has no founders.
+    // An adopted cluster has no initial members.
     let founders = match adopted_from {
         Some(_) => Vec::new(),
         None => initial_members(members).into_iter().map(Value::from).collect(),
@@ -358,12 +363,12 @@ fn merge_into_cluster(
             .values()
             .filter_map(|member| member.bootstrapped_empty_at.clone())
             .max(),
-        certificate_authorities: authorities,
+        certificate_authorities: cas,
         adopted_from
     }))
 }
 
-/// The founders according to the founding configuration, or else all members.
+/// Returns the initial members according to the bootstrap configuration, or else all members.
 fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let founding = members
         .values()

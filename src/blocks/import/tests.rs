@@ -26,7 +26,7 @@ fn servers(names: &[&str]) -> Value {
 fn the_cluster_is_built_from_what_its_servers_report() {
     let mut a1 = imported_member(Some("t"), "https://a1.corp.example:2380");
     a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
-    // b1 joined later: it has no founding configuration.
+    // b1 joined later: it has no bootstrap configuration.
     let b1 = imported_member(Some("t"), "https://b1.corp.example:2380");
     a1.bootstrap_configuration =
         Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());

@@ -1,4 +1,4 @@
-//! `list "etcd_cluster"`: the clusters whose members are on these servers.
+//! `list "etcd_cluster"`: finds the clusters that have members on the given servers.
 
 pub(crate) mod warnings;
 
@@ -20,11 +20,11 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Number, Value, from_value};
 use warnings::Warning;
 
-/// How long a server may take to answer.
+/// How long a server may take to accept the connection, and then to list its clusters.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 attributes! {
-    /// The `config` of the list.
+    /// The arguments in the `config` block of `list "etcd_cluster"`.
     struct Query as QUERY {
         /// The servers to search, by name, with the arguments of `etcd_server`.
         servers: BTreeMap<String, ServerModel> [required],
@@ -37,7 +37,7 @@ pub struct ClusterList {
 }
 
 impl ClusterList {
-    /// The block, with the provider's connections to the servers. `resource` imports the clusters that it finds.
+    /// Creates the list resource. The given `etcd_cluster` resource imports the clusters that the list finds.
     pub fn new(connections: Arc<Connections>, cluster_resource: Box<dyn Resource>) -> Self {
         Self {
             connections,
@@ -45,7 +45,7 @@ impl ClusterList {
         }
     }
 
-    /// The names of the clusters that have something on this server.
+    /// Connects to the server that `value` describes, and returns the names of the clusters that have files on it.
     async fn clusters_on_server(&self, value: &Value) -> Result<BTreeSet<String>, String> {
         let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
         let host = self
@@ -59,7 +59,7 @@ impl ClusterList {
     }
 }
 
-/// Plain JSON of a value, without null attributes.
+/// Converts a Terraform value to plain JSON, and leaves out the attributes that are null.
 fn to_json_without_nulls(value: &Value) -> serde_json::Value {
     match value {
         Value::Null | Value::Unknown => serde_json::Value::Null,
@@ -134,7 +134,7 @@ impl ListResource for ClusterList {
             if request.includes_resource_state {
                 let import = ImportRequest { id: None, identity };
                 let imported = self.cluster_resource.import(context, import).await;
-                // List it even if reading it back failed: a later run may succeed.
+                // List the cluster even if its import failed: a later run may succeed.
                 found.resource_state = Some(imported.state).filter(|state| !state.is_null());
                 let warnings = imported.diagnostics.into_iter().map(Warning::ClusterImportFailed);
                 found.diagnostics = warnings.map(Diagnostic::from).collect();

@@ -1,3 +1,3 @@
-//! The list resources, one file each. They find things to import.
+//! The list resources, one file each. They find objects to import.
 
 pub mod cluster;

@@ -1,4 +1,5 @@
-//! The refusals of new addresses for the servers of a running cluster, for etcd and k3s alike. The caller gives each its code.
+//! The refusals of new addresses for the servers of a running cluster, for etcd and k3s alike. The caller gives each
+//! refusal its code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,16 +13,17 @@ use crate::plugin::diagnostics::Diagnostic;
 
 type ServersByName = BTreeMap<String, ServerModel>;
 
-/// The error for an obstacle that is about new addresses. `before` and `after` are the servers of the state and of the plan.
+/// Builds the diagnostic for an error of the cluster loop that is about new addresses, or `None` for any other error.
+/// `before` and `after` are the servers of the state and of the plan.
 pub(crate) fn address_change_refusal(
     (kind, cluster): (Distribution, &str),
-    obstacle: &ReconcileClusterError,
+    error: &ReconcileClusterError,
     (before, after): (&ServersByName, &ServersByName),
 ) -> Option<Diagnostic> {
-    let (summary, detail) = match obstacle {
-        ReconcileClusterError::NewPathClosed(verdict) => (
+    let (summary, detail) = match error {
+        ReconcileClusterError::NewPathClosed(report) => (
             format!("The members of cluster {cluster} would not reach each other"),
-            blocked_paths_detail(kind, verdict),
+            blocked_paths_detail(kind, report),
         ),
         ReconcileClusterError::NotListeningOnNewAddress(late) => (
             format!("The new addresses of cluster {cluster} need more than one apply"),
@@ -37,7 +39,7 @@ pub(crate) fn address_change_refusal(
     Some(
         Diagnostic::error(summary, detail)
             .at(CLUSTER.servers())
-            .with_default_code(Some(obstacle.into())),
+            .with_default_code(Some(error.into())),
     )
 }
 
@@ -45,12 +47,12 @@ fn comma_separated<'n>(names: impl IntoIterator<Item = &'n String>) -> String {
     Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")
 }
 
-fn blocked_paths_detail(kind: Distribution, verdict: &PreflightReport) -> String {
+fn blocked_paths_detail(kind: Distribution, report: &PreflightReport) -> String {
     let mut text = format!(
         "These servers reach each other now, but not at the new addresses:\n\n{}",
-        table(verdict)
+        table(report)
     );
-    for refusal in verdict.messages(Severity::Error) {
+    for refusal in report.messages(Severity::Error) {
         let _ = write!(text, "\nServer {}.\n", refusal.trim_end_matches('.'));
     }
     text.push_str(

@@ -1,5 +1,5 @@
-//! Whether a cluster was founded, as the blocks of etcd and of k3s have it in common. The state of a cluster may be from before: a create ends
-//! before its members start.
+//! Whether a cluster was bootstrapped, for the blocks of both etcd and k3s. A cluster's state may be older than its
+//! bootstrap, since its create ends before its members start.
 
 use crate::config::distribution::Distribution;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
@@ -12,7 +12,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// Writes what a refresh concluded into the state, and keeps it for the plan.
+/// Writes the bootstrap phase that a refresh found into the state, and records it in the session for the plan. Returns
+/// a warning if all data is lost.
 pub fn record_refreshed_phase(
     session: &Session,
     distribution: Distribution,
@@ -20,8 +21,8 @@ pub fn record_refreshed_phase(
     refreshed: RefreshedBootstrapState,
 ) -> Diagnostics {
     set_phase(state, refreshed.phase);
-    if let Some(founded) = refreshed.is_bootstrapped {
-        session.observations.record_bootstrapped(founded);
+    if let Some(bootstrapped) = refreshed.is_bootstrapped {
+        session.observations.record_bootstrapped(bootstrapped);
     }
     session.observations.record_all_data_lost(refreshed.all_data_is_lost);
     let cluster_name = state.known(CLUSTER.name()).unwrap_or_default();
@@ -40,7 +41,8 @@ pub fn is_all_data_lost(connections: &Connections, cluster: &Value, identity: Fi
     session.is_some_and(|session| session.observations.is_all_data_lost())
 }
 
-/// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
+/// Returns whether the cluster of a state was bootstrapped, according to the state or to this run's observations of its
+/// servers. `None` if unknown. `identity` is the attribute with the cluster's token or ID.
 pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
     bootstrapped_per_state(prior).or_else(|| {
         connections
@@ -50,7 +52,8 @@ pub fn observed_bootstrapped(connections: &Connections, prior: &Value, identity:
     })
 }
 
-/// The same, if the state alone settles it.
+/// Returns whether the cluster was bootstrapped, or `None` if the state alone does not settle that. A null state means
+/// that it was not.
 pub fn bootstrapped_per_state(prior: &Value) -> Option<bool> {
     if prior.is_null() {
         return Some(false);
@@ -58,15 +61,17 @@ pub fn bootstrapped_per_state(prior: &Value) -> Option<bool> {
     is_bootstrapped_in_state(prior).then_some(true)
 }
 
-/// If this is false, the cluster may still have been founded after the state was written.
+/// Whether the state records the cluster as bootstrapped. If not, the cluster may still have been bootstrapped after
+/// the state was written.
 pub fn is_bootstrapped_in_state(state: &Value) -> bool {
     state.known(CLUSTER.founding()) == Some(BOOTSTRAPPED)
 }
 
-/// A state with what is known of its founding by now. A cluster that may have been founded counts as founded.
-pub fn with_known_bootstrap_phase(prior: &Value, founded: Option<bool>) -> Value {
+/// Returns the prior state with its bootstrap phase updated to what is known. A cluster that may have been bootstrapped
+/// counts as bootstrapped.
+pub fn with_known_bootstrap_phase(prior: &Value, bootstrapped: Option<bool>) -> Value {
     let mut known = prior.clone();
-    if !prior.is_null() && founded != Some(false) {
+    if !prior.is_null() && bootstrapped != Some(false) {
         known.set(CLUSTER.founding(), BOOTSTRAPPED);
     }
     known

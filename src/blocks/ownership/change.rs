@@ -9,7 +9,7 @@ use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// Terraform's request, with the object that the member is to belong to.
+/// Terraform's request to create or update a member, with the claim of the object that is to own it.
 pub struct MemberApplyRequest<'a> {
     pub connections: &'a Connections,
     pub prior: Value,
@@ -20,8 +20,11 @@ pub struct MemberApplyRequest<'a> {
 }
 
 impl<'a> MemberApplyRequest<'a> {
+    /// Wraps Terraform's request, and makes the ownership claim for it.
+    ///
     /// # Errors
-    /// The response, if the object can't get an identity.
+    ///
+    /// The response to send, if the object can't get an ID.
     pub fn new(connections: &'a Connections, request: ApplyRequest) -> Result<Self, Box<ApplyResponse>> {
         match OwnershipClaim::new(request.prior.is_null(), &request.private) {
             Ok(ownership_claim) => Ok(Self {
@@ -40,17 +43,18 @@ impl<'a> MemberApplyRequest<'a> {
         }
     }
 
-    /// While a create runs, and once it `has_started` the member, this process knows the member as that object's.
+    /// Runs `work`. For a create, this process counts the member as this object's while it runs, and afterward if
+    /// `has_started` is true of its outcome.
     pub async fn run_as_owner<T>(
         &self,
-        thing: String,
+        resource: String,
         work: impl Future<Output = T>,
         has_started: fn(&T) -> bool,
     ) -> T {
         let creating = self
             .prior
             .is_null()
-            .then(|| PendingCreate::new(self.connections, thing, self.ownership_claim.object_id()));
+            .then(|| PendingCreate::new(self.connections, resource, self.ownership_claim.object_id()));
         let outcome = work.await;
         if let Some(creating) = creating.filter(|_| has_started(&outcome)) {
             creating.commit();
@@ -58,7 +62,8 @@ impl<'a> MemberApplyRequest<'a> {
         outcome
     }
 
-    /// The warning for a change that waits for its server, unless the cluster's update has given one.
+    /// Returns the warning for a change that is postponed until its server is reachable, unless the cluster's update
+    /// has already given one.
     pub fn postponed_change_warning(&self, (token, server): (&str, &str), warning: Diagnostic) -> Diagnostics {
         let is_first = self
             .connections
@@ -68,8 +73,9 @@ impl<'a> MemberApplyRequest<'a> {
         is_first.then_some(warning).into_iter().collect()
     }
 
-    /// A failed update keeps the prior state. A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
-    /// data and all, where the next create can go on from what it finds.
+    /// Builds the response to a failed create or update. An update keeps the prior state. A create returns no state on
+    /// purpose: Terraform would mark the member as tainted and replace it, data and all, whereas the next create can
+    /// continue from what it finds.
     pub fn failure_response(&self, diagnostics: Diagnostics) -> ApplyResponse {
         let private = self.ownership_claim.private_state_after_failure(&self.private).encode();
         ApplyResponse::refused(self.prior.clone(), private, diagnostics)

@@ -1,5 +1,6 @@
-//! Whether a run destroys a cluster, for the deletes of what the cluster stores. Terraform plans those deletes first, and perhaps in another process.
-//! So the cluster's plan leaves a note, and the delete reads the notes of the whole plan.
+//! Tells the deletes of a cluster's keys, users and roles whether the run destroys the cluster too. Terraform plans
+//! those deletes first, and perhaps in another process. So the cluster's plan leaves a note, and the delete reads the
+//! notes of the whole plan.
 
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::cluster::CLUSTER;
@@ -16,12 +17,13 @@ fn successor_subject(cluster: &Value) -> NoteSubject {
     NoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
 }
 
-/// The plan destroys this cluster.
+/// Records in the run's notes that the plan destroys this cluster.
 pub fn record_planned_destroy(cluster: &Value) {
     note(&subject_by_token(cluster), PlanEvent::Goes);
 }
 
-/// The plan may replace the cluster of this name. Terraform does not tell the provider which object a create replaces.
+/// Records in the run's notes that the plan may replace the cluster of this name. Terraform does not tell the provider
+/// which object a create replaces.
 pub fn record_possible_replacement(cluster: &Value) {
     note(&successor_subject(cluster), PlanEvent::Comes);
 }
@@ -30,7 +32,7 @@ pub fn record_created(cluster: &Value) {
     note(&successor_subject(cluster), PlanEvent::Done);
 }
 
-/// The private state for a delete in this cluster, with what is needed to learn the cluster's fate.
+/// Extends the private state of a planned delete in this cluster with what [`planned_outcome`] needs during the apply.
 pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut private: PrivateState) -> PrivateState {
     // Shows that the notes of the plan are still there.
     note(&NoteSubject::DeleteInCluster, PlanEvent::Goes);
@@ -42,7 +44,7 @@ pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut 
         .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::AllowsUnreachable)
 }
 
-/// The fate of the cluster in the plan that made this private state.
+/// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show.
 pub fn planned_outcome(cluster: &Value, private: &PrivateState) -> ClusterPlan {
     let noted = |subject: &NoteSubject| last_event_in_run(private.delete_run_id.as_deref()?, subject);
     if noted(&subject_by_token(cluster)) == Some(PlanEvent::Goes) {

@@ -1,4 +1,4 @@
-//! Advice about a cluster that was on the servers before: how to keep it, or get its data back.
+//! Advice about an earlier cluster on the same servers: how to keep it, or get its data back.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::config::warnings::SharedWarning;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
 
-/// Says where data of a previous cluster lies, before an empty one is founded. `aside` has the folders by their servers.
+/// Returns a warning that says where the data of an earlier cluster is, before an empty one is bootstrapped. `aside`
+/// has the directories by server. `None` if there are none.
 pub fn moved_aside_data_warning(
     distribution: Distribution,
     cluster: &str,
@@ -25,7 +26,7 @@ pub fn moved_aside_data_warning(
     })
 }
 
-/// Advice on keeping the cluster that is already on the servers.
+/// Returns advice on how to keep the cluster that is already on the servers, with `moved` or `import` blocks.
 pub fn keep_existing_cluster_advice(kind: Distribution, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
     let (cluster, member) = (kind.cluster_resource_type(), kind.member_resource_type());
     let each = servers.iter().fold(String::new(), |text, (name, server)| {
@@ -45,7 +46,7 @@ pub fn keep_existing_cluster_advice(kind: Distribution, name: &str, servers: &BT
     )
 }
 
-/// The arguments of an `etcd_server` that an import takes.
+/// Renders the arguments of an `etcd_server` as an HCL object for an import ID.
 fn import_arguments_hcl(server: &ServerModel) -> String {
     let text = |name: Field<String>, value: &str| Some(format!("{name} = {value:?}"));
     let port = |name: Field<i64>, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));

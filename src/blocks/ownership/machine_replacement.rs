@@ -16,8 +16,9 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::MachineFinding;
 
-/// Warns of a plan that may replace too many machines of a founded cluster, or refuses it. `down` asks the members, and is awaited only if
-/// a machine may be replaced: Terraform plans a cluster before it refreshes the members.
+/// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it. `down` queries the
+/// members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
+/// members.
 pub async fn check_quorum_risk(
     session: &Session,
     prior: &Value,
@@ -86,10 +87,10 @@ fn infer_machine_plan(before: &Value, after: &Value) -> MachinePlan {
     }
 }
 
-/// What a refresh has found on a server.
+/// How much of the cluster a refresh found on a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RefreshedContents {
-    /// It was not reached.
+    /// The server was not reached.
     Unreachable,
     NoClusterFiles,
     /// Files of the cluster, and no data of a member.
@@ -97,8 +98,8 @@ pub enum RefreshedContents {
     MemberData,
 }
 
-/// Keeps for the plan which servers have no vote, and warns of new machines in a cluster that still has data. The servers that are `unwritten` have
-/// never got anything.
+/// Records for the plan which servers are unreachable or have no member data, and warns of new machines in a cluster
+/// that still has data. Servers in `unwritten` never got any files, and cause no warning.
 pub fn record_unavailable_servers<'a>(
     session: &Session,
     state: &Value,

@@ -1,4 +1,4 @@
-//! Keeps one object of Terraform's from deleting or replacing the things of another one.
+//! Keeps one Terraform object from deleting or replacing what another one owns.
 
 pub(crate) mod address_change;
 pub mod bootstrapped;

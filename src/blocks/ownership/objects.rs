@@ -1,5 +1,5 @@
-//! The identities of Terraform's objects. A create makes one, and private state keeps it. This process knows those that it has created or planned.
-//! The decisions are in [`crate::core::membership::object_id`].
+//! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
+//! has created or planned. The decisions are in [`crate::core::membership::object_id`].
 
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
@@ -12,18 +12,18 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// Members of one kind, as their blocks have them.
+/// Describes a resource type for members, `etcd_member` or `etcd_k3s_server`, for the ownership checks of its plans.
 pub struct MemberResourceType {
-    /// The type of the block.
+    /// The name of the resource type.
     pub type_name: &'static str,
-    /// The attribute of its `cluster` that sets clusters apart.
+    /// The attribute within the resource's `cluster` that identifies the cluster: its token or ID.
     pub cluster_id_field: Field<String>,
-    /// The name of one in this process, by its cluster and its server.
+    /// Returns the key that identifies a member within this process, from its cluster's token and its server.
     pub resource_key: fn(&str, &str) -> String,
 }
 
 impl MemberResourceType {
-    /// The private state and the refusals of a plan that creates or keeps a member.
+    /// Returns the private state and the refusals for a plan that creates or keeps a member.
     pub fn plan_create_or_keep(
         &self,
         connections: &Connections,
@@ -36,7 +36,7 @@ impl MemberResourceType {
             return (private.encode(), Diagnostics::new());
         }
         let twice = self.refuse_if_at_two_addresses(connections, prior, &private, false);
-        // Only what is to stay is planned so: a deposed object never is.
+        // Only an object that stays is planned this way: a deposed object never is.
         if let (Some(cluster), Some(server), Some(newest)) = (
             self.cluster_token(prior),
             prior.known(MEMBER.server()),
@@ -50,7 +50,8 @@ impl MemberResourceType {
         (private, twice)
     }
 
-    /// The same for a plan that deletes a member. The private state tells the delete whether the cluster stays.
+    /// Returns the private state and the refusals for a plan that deletes a member. The private state tells the delete
+    /// whether the cluster stays.
     pub async fn plan_delete(
         &self,
         connections: &Connections,
@@ -77,35 +78,37 @@ impl MemberResourceType {
         prior.get(MEMBER.cluster()).known(self.cluster_id_field)
     }
 
-    /// The same as [`refuse_if_at_two_addresses`] for the member with this state.
+    /// Refuses a plan that keeps the member with this state at one Terraform address, and deletes it at another one.
     fn refuse_if_at_two_addresses(
         &self,
         connections: &Connections,
         prior: &Value,
         private: &[u8],
-        goes: bool,
+        is_delete: bool,
     ) -> Diagnostics {
         let Some((cluster, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
-        let (thing, private) = ((self.resource_key)(cluster, server), PrivateState::decode(private));
+        let (resource, private) = ((self.resource_key)(cluster, server), PrivateState::decode(private));
         let name = format!("member {server}");
-        refuse_if_at_two_addresses(connections, (self.type_name, &name), (&thing, &private), goes)
+        refuse_if_at_two_addresses(connections, (self.type_name, &name), (&resource, &private), is_delete)
     }
 }
 
-/// Refuses a plan that keeps an object at one address, and deletes it at another one. `block` is its type, and `name` is for the user.
+/// Refuses a plan that keeps an object at one Terraform address, and deletes it at another one. `block` is its resource
+/// type, and `name` describes it to the user.
 pub fn refuse_if_at_two_addresses(
     connections: &Connections,
     (resource_type, name): (&str, &str),
-    (thing, private): (&str, &PrivateState),
-    goes: bool,
+    (resource, private): (&str, &PrivateState),
+    is_delete: bool,
 ) -> Diagnostics {
     let object = private.object_id.as_ref();
-    let elsewhere = record_plan_and_detect_duplicate(thing, private.has_flag(PrivateFlag::UnchangedSinceImport), goes);
+    let elsewhere =
+        record_plan_and_detect_duplicate(resource, private.has_flag(PrivateFlag::UnchangedSinceImport), is_delete);
     let newest = connections.newest_objects();
     let Some(newest) =
-        newest.filter(|newest| newest.record_plan_and_detect_duplicate(thing, object, goes) || elsewhere)
+        newest.filter(|newest| newest.record_plan_and_detect_duplicate(resource, object, is_delete) || elsewhere)
     else {
         return Diagnostics::new();
     };
@@ -117,22 +120,24 @@ pub fn refuse_if_at_two_addresses(
     Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { resource_type, name }).into()
 }
 
-/// Notes that this plan keeps or deletes an object. Returns whether another alias does the opposite to a second object of the same thing.
-/// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
-fn record_plan_and_detect_duplicate(thing: &str, imported: bool, goes: bool) -> bool {
+/// Records that this plan keeps or deletes an object. Returns whether another provider alias does the opposite to a
+/// second object of the same entity, of which exactly one was imported. Without that condition, the other process may
+/// have planned the same object in an earlier run of `terraform test`.
+fn record_plan_and_detect_duplicate(resource: &str, imported: bool, is_delete: bool) -> bool {
     let twins = NoteSubject::Twins {
-        resource_key: thing.to_owned(),
-        imported_object_is_kept: imported != goes,
+        resource_key: resource.to_owned(),
+        imported_object_is_kept: imported != is_delete,
     };
     if run_notes::has_refreshed() {
-        return run_notes::note_and_find_opposite(&twins, PlanEvent::from_is_delete(goes)).is_some();
+        return run_notes::note_and_find_opposite(&twins, PlanEvent::from_is_delete(is_delete)).is_some();
     }
     // This process applies or destroys, so the plan before it is over.
     run_notes::note(&twins, PlanEvent::Done);
     false
 }
 
-/// An object that is being created. Unless it is kept, what was known before counts again.
+/// Records an object as an entity's owner in this process while it is being created. Dropping this without a commit
+/// restores the previous owner.
 pub struct PendingCreate<'a> {
     connections: &'a Connections,
     resource_key: String,
@@ -141,7 +146,7 @@ pub struct PendingCreate<'a> {
 }
 
 impl<'a> PendingCreate<'a> {
-    /// The thing belongs to this object from now on.
+    /// Records `object` as the owner of the entity in this process.
     pub fn new(connections: &'a Connections, resource_key: String, object: &TerraformObjectId) -> Self {
         let previous_owner = connections
             .newest_objects()
@@ -154,7 +159,7 @@ impl<'a> PendingCreate<'a> {
         }
     }
 
-    /// It is there.
+    /// Confirms that the object was created, so that it stays the owner.
     pub fn commit(mut self) {
         self.committed = true;
     }

@@ -1,4 +1,5 @@
-//! Plans that change a cluster's servers and restart its members. The decisions are in [`crate::core::membership::ordering`].
+//! Plans that change a cluster's servers and restart its members. The decisions are in
+//! [`crate::core::membership::ordering`].
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ fn cluster_server_names(member: &Value) -> BTreeSet<&String> {
         .collect()
 }
 
-/// Of an `etcd_member` or an `etcd_k3s_server`.
+/// Returns the prior and the planned number of servers in the cluster of an `etcd_member` or an `etcd_k3s_server`.
 pub(crate) fn cluster_size(prior: &Value, planned_servers: &Value) -> ClusterSize {
     let planned_servers = cluster_server_names(planned_servers).len();
     let prior_servers = if prior.is_null() {
@@ -39,12 +40,13 @@ pub(crate) fn cluster_size(prior: &Value, planned_servers: &Value) -> ClusterSiz
     }
 }
 
-/// Whether the members that stay are too few to restart before the new ones have joined.
+/// Whether the members that stay in the cluster are too few to restart safely before the new ones have joined.
 pub(crate) fn too_few_stay_to_restart(prior: &Value, planned: &Value) -> bool {
     joins_and_restarts_deadlock(&cluster_server_names(prior), &cluster_server_names(planned))
 }
 
-/// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
+/// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after
+/// that. Reported once for each cluster.
 pub(crate) fn refuse_swap_with_restart(
     session: &Session,
     prior: &Value,
@@ -61,17 +63,18 @@ pub(crate) fn refuse_swap_with_restart(
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let (leaving, coming) = (list(&before, &after), list(&after, &before));
+    let (leaving, incoming_servers) = (list(&before, &after), list(&after, &before));
     let detail = format!(
-        "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
-         rolling restart without quorum loss, and {coming} can't join until they have restarted. This step changed nothing. Change the servers in one apply, \
-         and {change} in the next.\n\nIf the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
+        "This plan removes {leaving}, adds {incoming_servers}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
+         rolling restart without quorum loss, and {incoming_servers} can't join until they have restarted. This step changed nothing. Change the servers in one apply, \
+         and {change} in the next.\n\nIf the new server itself causes the change, add {incoming_servers} in one apply and remove {leaving} in the next; if \
          {leaving} is down, remove it first."
     );
     Some(needs_two_applies_error(detail))
 }
 
-/// Refuses to add or replace another server beside a `change` during which etcd lets no member join. Once for a cluster.
+/// Refuses to add or replace another server together with a `change` during which etcd lets no member join. Reported
+/// once for each cluster.
 pub(crate) fn refuse_join_during_change(
     session: &Session,
     prior: &Value,
@@ -82,10 +85,10 @@ pub(crate) fn refuse_join_during_change(
         let [before, after] = [prior, planned].map(|member| member.get(MEMBER.cluster().servers()).entry(name));
         planned.known(MEMBER.server()) != Some(name) && (before.is_null() || has_another_instance_id(before, after))
     };
-    let coming = cluster_server_names(planned).into_iter().find(joins)?;
+    let incoming_servers = cluster_server_names(planned).into_iter().find(joins)?;
     let detail = format!(
-        "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
-         changed nothing. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
+        "A new member joins on {incoming_servers}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
+         changed nothing. Revert {change} and apply, so that {incoming_servers} joins. Then make the change in the next apply."
     );
     session
         .once_per_run
@@ -93,7 +96,8 @@ pub(crate) fn refuse_join_during_change(
         .then(|| needs_two_applies_error(detail))
 }
 
-/// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.
+/// Refuses to replace a member with one of a minor version that no other member runs, if the others can't restart
+/// without it. `others` are their minor versions.
 pub(crate) fn refuse_replacement_with_new_minor(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
     let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.major_minor().1;
     let size = cluster_size(&Value::Null, planned);

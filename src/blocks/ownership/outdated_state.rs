@@ -1,4 +1,5 @@
-//! The refusals of a state that is older than its cluster. The decision is in [`crate::core::membership::outdated_state`].
+//! The refusals of a state that is older than its cluster. The decision is in
+//! [`crate::core::membership::outdated_state`].
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::session::Session;
@@ -13,7 +14,7 @@ pub(crate) enum OutdatedStateRefusal {
     UnknownToken(Vec<String>),
     #[strum(serialize = "authorities")]
     UnknownCas(Vec<String>),
-    /// The rules of a k3s cluster would lose these voters.
+    /// The address translation rules of a k3s cluster would drop these voters, whose servers are not in the state.
     #[strum(serialize = "voters")]
     UnknownVoters(Vec<String>),
 }
@@ -46,7 +47,7 @@ impl OutdatedStateRefusal {
     }
 }
 
-/// Tells the refreshes of the members which servers state and plan have.
+/// Records the servers of the prior state and of the plan in the session, for the refreshes of the members.
 pub(crate) fn record_cluster_servers(session: &Session, prior: &Value, planned: &Value) {
     if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
         session

@@ -1,4 +1,5 @@
-//! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::core::membership::rebootstrap`].
+//! Refuses a plan in which a new cluster would replace a bootstrapped one. The decisions are in
+//! [`crate::core::membership::rebootstrap`].
 
 use super::bootstrapped::{
     is_all_data_lost, is_bootstrapped_in_state, observed_bootstrapped, with_known_bootstrap_phase,
@@ -16,7 +17,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// A plan can't refuse that: Terraform does not ask the provider about the delete of a tainted object.
+/// The advice for a cluster that Terraform replaces because it is tainted. A plan can't refuse that: Terraform does not
+/// ask the provider about the delete of a tainted object.
 pub const UNTAINT_ADVICE: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
@@ -25,7 +27,8 @@ fn run_note_subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> Note
     NoteSubject::Cluster { resource_type, cluster }
 }
 
-/// Returns a cluster on the same servers to which another alias does the opposite.
+/// Records that this plan creates or deletes `cluster`. Returns a cluster on the same servers to which another provider
+/// alias does the opposite.
 fn record_plan_and_find_opposite(
     kind: ClusterResourceTypes,
     event: PlanEvent,
@@ -37,18 +40,18 @@ fn record_plan_and_find_opposite(
     }
 }
 
-/// A cluster was made or taken away.
+/// Records that the cluster was created or deleted, so that the notes of this run's plan no longer count.
 pub fn record_applied(kind: ClusterResourceTypes, block: &Value) {
     run_notes::note(&run_note_subject(kind, to_planned_cluster(block)), PlanEvent::Done);
 }
 
 #[derive(Clone, Copy)]
 pub struct ClusterResourceTypes {
-    /// The block of the cluster.
+    /// The resource type of the cluster.
     pub cluster_type: &'static str,
-    /// The block of its members.
+    /// The resource type of the cluster's members.
     pub member_type: &'static str,
-    /// The attribute that sets it apart.
+    /// The attribute that identifies a cluster: its token or ID.
     pub token_field: Field<String>,
 }
 
@@ -80,7 +83,8 @@ fn to_planned_cluster(block: &Value) -> PlannedCluster {
     }
 }
 
-/// The plan of a delete.
+/// Records the planned delete of a cluster, and returns its refusals: deletion protection, a replacement by an empty
+/// cluster, or one cluster at two Terraform addresses.
 pub fn plan_delete(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> Diagnostics {
     let prior = &with_known_bootstrap_phase(prior, observed_bootstrapped(connections, prior, kind.token_field));
     let mut diagnostics = refuse_cluster_at_two_addresses(connections, kind, prior, true);
@@ -112,7 +116,7 @@ pub fn plan_delete(connections: &Connections, kind: ClusterResourceTypes, prior:
     diagnostics
 }
 
-/// The plan of a create, or of a change. A replacement has both.
+/// Records that the plan creates or keeps a cluster, and returns its refusals. For a replacement, Terraform plans both.
 pub fn plan_create_or_keep(
     connections: &Connections,
     kind: ClusterResourceTypes,
@@ -145,15 +149,15 @@ fn refuse_cluster_at_two_addresses(
     connections: &Connections,
     kind: ClusterResourceTypes,
     prior: &Value,
-    goes: bool,
+    is_delete: bool,
 ) -> Diagnostics {
     let name = format!("cluster {}", to_planned_cluster(prior).name);
-    let thing = format!("{} {}", kind.cluster_type, cluster_token(kind, prior));
+    let resource = format!("{} {}", kind.cluster_type, cluster_token(kind, prior));
     refuse_if_at_two_addresses(
         connections,
         (kind.cluster_type, &name),
-        (&thing, &PrivateState::default()),
-        goes,
+        (&resource, &PrivateState::default()),
+        is_delete,
     )
 }
 

@@ -1,4 +1,5 @@
-//! A cluster that is smaller than its `servers`. Terraform removes members before it adds any, and a step in between can fail.
+//! Messages about a cluster that has fewer members than `servers`. Terraform removes members before it adds any, and a
+//! step in between can fail.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,8 @@ pub(crate) fn warn_if_cluster_shrinks_first(prior: &Value, planned: &Value) -> O
     Some(warning.into())
 }
 
-/// Adds both numbers to the errors of a step that has left the cluster with fewer voters than `servers`.
+/// Appends the numbers of voters and of `servers` to each error, if a failed step has left the cluster with fewer
+/// voters than servers.
 pub(crate) fn add_voter_count_to_errors(diagnostics: Diagnostics, session: &Session, servers: usize) -> Diagnostics {
     let Some(voters) = session
         .observations

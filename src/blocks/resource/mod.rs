@@ -1,4 +1,4 @@
-//! The managed resources, one folder each.
+//! The managed resources, one directory each.
 
 pub mod auth;
 pub mod client_certificate;

@@ -17,7 +17,7 @@ use crate::plugin::value::Value;
 
 const SERVER_NAMES: [&str; 5] = ["a1", "b1", "c1", "d1", "e1"];
 
-/// A server whose address is the one of an apply.
+/// A server whose private address depends on the number `apply`, so that each apply changes it.
 fn server(name: &str, apply: usize) -> Value {
     let place = SERVER_NAMES.iter().position(|other| *other == name).unwrap_or_default();
     Value::object([
@@ -30,7 +30,7 @@ fn server(name: &str, apply: usize) -> Value {
     ])
 }
 
-/// A cluster that was founded, with these servers.
+/// The state of a bootstrapped cluster with these servers, with values that depend on the number `apply`.
 fn bootstrapped_cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
     let each = |of: &dyn Fn(&str) -> Value| Value::Map(servers.iter().map(|name| (name.clone(), of(name))).collect());
     Value::object([
@@ -48,7 +48,7 @@ fn bootstrapped_cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
     ])
 }
 
-/// No server is reached: the provider has no configuration.
+/// Runs an update of `block` and asserts that it fails. It reaches no server, since the provider is not configured.
 fn run_failing_update(block: &dyn Resource, prior: &Value, planned: &Value, private: &[u8]) -> ApplyResponse {
     let request = ApplyRequest {
         prior: prior.clone(),
@@ -72,7 +72,8 @@ fn any_server_names() -> impl Strategy<Value = BTreeSet<String>> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Unwritten views keep their prior value. A server stays if its member may have a vote.
+    /// After an update that reached no server, each view keeps its prior value. A server stays in the state if its
+    /// member may have a vote.
     #[test]
     fn a_failed_update_keeps_the_state_of_a_cluster(before in any_server_names(), after in any_server_names(), k3s in any::<bool>()) {
         let connections = Arc::new(Connections::default());

@@ -9,7 +9,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::store::destination::SnapshotDestination;
 use crate::store::stores::Stores;
 
-/// The error for a block that has the place in `path` or `directory`.
+/// Renders the error of a failed snapshot as a diagnostic: at `path` or `directory` if the file could not be written,
+/// and else at `cluster`.
 pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &SnapshotDestination) -> Diagnostic {
     let at = match (error, place) {
         (TakeSnapshotError::WriteFailed { .. }, SnapshotDestination::File(_)) => SNAPSHOT.path().to_path(),
@@ -17,7 +18,7 @@ pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &S
         _ => SNAPSHOT.cluster().to_path(),
     };
     let detail = match place {
-        // The store may have taken the upload, and then failed to say so.
+        // The store may have accepted the upload, and then failed to confirm it.
         SnapshotDestination::File(file) if !Stores::default().for_path(file).is_local() => {
             format!("{error}. Nothing was deleted.")
         }
@@ -31,7 +32,7 @@ pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &S
     };
     Diagnostic::error(
         format!("No snapshot of the cluster {cluster} was taken"),
-        // A path keeps its spelling.
+        // A message that begins with a path is not capitalized.
         if matches!(error, TakeSnapshotError::WriteFailed { .. }) {
             detail
         } else {
@@ -49,7 +50,8 @@ fn capitalize(text: &str) -> String {
     })
 }
 
-/// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
+/// The warnings after a snapshot was stored: that it may be stale, and that old snapshots were not deleted. `pruned` is
+/// the outcome of the retention.
 pub fn stored_snapshot_warnings(
     taken: &TakenSnapshot,
     pruned: &std::io::Result<crate::store::PruneResult>,

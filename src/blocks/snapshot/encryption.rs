@@ -6,7 +6,9 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::store::stores::Stores;
 
-/// The warning for the bucket `place`. `prior` and `planned` are the objects that have its `age_recipients` and `plaintext`.
+/// A warning if snapshots go to the given bucket unencrypted without `plaintext`, or if unencrypted copies remain after
+/// encryption is turned on. `prior` and `planned` are the objects that have the bucket's `age_recipients` and
+/// `plaintext`.
 pub fn bucket_encryption_warning(location: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_plain = |block: &Value| block.as_map().is_some() && block.get(SNAPSHOT.age_recipients()).is_null();
     let plaintext = planned.get(SNAPSHOT.plaintext());
@@ -17,7 +19,8 @@ pub fn bucket_encryption_warning(location: &str, prior: &Value, planned: &Value)
     }
 }
 
-/// The warning for the resource or the action `etcd_snapshot`.
+/// The warning about unencrypted snapshots in a bucket, for the resource or the action `etcd_snapshot`. `None` for a
+/// local destination.
 pub fn snapshot_encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     fn bucket_location(block: &Value) -> Option<&str> {
         let place = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));

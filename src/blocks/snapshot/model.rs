@@ -127,7 +127,8 @@ pub fn validate(config: &Value) -> Diagnostics {
     diagnostics
 }
 
-/// Whether a plan needs another snapshot than the one that the state has.
+/// Whether the plan needs a new snapshot, because the destination, the triggers, the recipients, the cluster or the
+/// requested member changes.
 pub fn needs_new_snapshot(prior: &Value, planned: &Value, config: &Value) -> bool {
     let differs = |field: Field| prior.get(field) != planned.get(field);
     let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().untyped());

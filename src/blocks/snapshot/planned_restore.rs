@@ -1,11 +1,13 @@
-//! The snapshot that a plan founds a cluster from. The plans of its members follow in the same process, and check their settings against it.
+//! The snapshot that a plan bootstraps a cluster from. The plans of its members follow in the same process, and check
+//! their settings against it.
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::session::PlannedRestore;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
-/// A new cluster has no token yet.
+/// The key of the session that holds a cluster's planned restore. It consists of the names of the cluster and its
+/// servers, since a new cluster has no token yet.
 fn session_key(cluster: &Value) -> Option<String> {
     let servers: Vec<&str> = cluster.known(CLUSTER.servers())?.keys().map(String::as_str).collect();
     Some(format!(

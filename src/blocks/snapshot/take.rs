@@ -1,4 +1,4 @@
-//! Taking a snapshot: ask all members, choose one, and write what it sends to a file, checked on the way.
+//! Takes a snapshot: queries all members, chooses one, and writes its stream to a file while verifying it.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
 use crate::store::join;
 
-/// How long a server or a member may take to answer.
+/// How long a server or a member may take to respond before the snapshot begins.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a member may take for one piece. The first one comes when it has opened its database.
+/// How long a member may take to send one chunk of a snapshot. The first chunk comes when it has opened its database.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
@@ -34,74 +34,74 @@ pub struct SnapshotJob<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
-    /// The server whose member is wanted; any if there is none.
+    /// The name of the server whose member has to send the snapshot. With `None`, the best member is chosen.
     pub requested_member: Option<&'a str>,
     pub destination: &'a SnapshotDestination,
-    /// The public keys that it is encrypted for.
+    /// The age public keys that the snapshot is encrypted for. `None` leaves it unencrypted.
     pub age_recipients: Option<Vec<String>>,
-    /// Cancelled when Terraform asks to stop.
+    /// Canceled when Terraform stops the run.
     pub stop_token: &'a CancellationToken,
-    /// Hears how far it has come.
+    /// Called when a member was chosen, and after each chunk of the snapshot.
     pub on_progress: &'a (dyn Fn(Progress<'_>) + Send + Sync),
 }
 
-/// How far it has come.
+/// A progress event while a snapshot is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress<'a> {
-    /// A member was chosen.
+    /// The member on the server with this name was chosen to send the snapshot.
     MemberChosen(&'a str),
-    /// So many bytes of so many are there.
+    /// The number of bytes that are written so far, and the snapshot's total size.
     BytesWritten(u64, u64),
 }
 
 #[derive(Debug)]
 pub struct TakenSnapshot {
     pub file: String,
-    /// Tells it from other snapshots of the same path.
+    /// The ID of this write, which distinguishes the snapshot from others that were stored at the same path.
     pub write_id: Option<TerraformObjectId>,
     pub snapshot_info: SnapshotInfo,
-    /// The server whose member sent it.
+    /// The name of the server whose member sent the snapshot.
     pub source_server: String,
-    /// The version of etcd that it ran.
+    /// The etcd version of the member that sent the snapshot.
     pub etcd_version: String,
     /// etcd's ID of the cluster.
     pub cluster_id: u64,
-    /// When it was asked for.
+    /// When the snapshot was requested from the member.
     pub taken_at: OffsetDateTime,
-    /// Whether the member knew no leader. If so, its data may be stale.
+    /// Whether the member that sent the snapshot had no leader. If so, the snapshot may be stale.
     pub member_had_no_leader: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum TakeSnapshotError {
-    /// No member could be asked.
+    /// No member could be queried.
     #[error("no member of the cluster could be queried: {0}")]
     Unreachable(String),
-    /// No member is fit for it.
+    /// No member is suitable as the source of the snapshot.
     #[error("{0}")]
     NoSuitableMember(SnapshotRefusal),
-    /// The member did not send all of it.
+    /// The member did not send the whole snapshot.
     #[error("the member on {member} did not send the whole snapshot: {source}")]
     StreamFailed { member: String, source: ApiError },
     #[error("{path} can't be written: {source}")]
     WriteFailed { path: String, source: std::io::Error },
-    /// It would not fit on the disk.
+    /// The snapshot would not fit on the local disk.
     #[error(
         "the snapshot from the member on {member} has {announced_bytes} bytes, but the disk for {path} has only {free_bytes} bytes free. Nothing was written"
     )]
     NotEnoughFreeSpace {
         member: String,
-        /// How many bytes it announces.
+        /// The snapshot's size, as the member announced it.
         announced_bytes: u64,
-        /// How many bytes are free.
+        /// The free space on the disk for `path`.
         free_bytes: u64,
         path: String,
     },
-    /// More came than was announced.
+    /// The member sent more bytes than it had announced.
     #[error("the member on {member} announced {announced_bytes} bytes and sent more. The incomplete file was deleted")]
     LargerThanAnnounced {
         member: String,
-        /// How many bytes it announced.
+        /// The snapshot's size, as the member announced it.
         announced_bytes: u64,
     },
     /// The received data is not a snapshot.
@@ -112,9 +112,11 @@ pub enum TakeSnapshotError {
 }
 
 impl SnapshotJob<'_> {
-    /// Takes it. Nothing is in its place before it was found to be whole.
+    /// Takes the snapshot, unless Terraform stops the run first. The file appears at its destination only after it was
+    /// verified as complete.
     ///
     /// # Errors
+    ///
     /// [`TakeSnapshotError`].
     pub async fn run(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         tokio::select! {
@@ -128,12 +130,12 @@ impl SnapshotJob<'_> {
             client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
         let etcd_client = etcd_client.map_err(TakeSnapshotError::Unreachable)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let answers = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
+        let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let found = match self.requested_member {
             Some(_) => None,
             None => {
                 data_comparison::compare_responding_voters(
-                    &answers,
+                    &responses,
                     &self.cluster.name,
                     Distribution::Etcd,
                     servers.len(),
@@ -153,13 +155,13 @@ impl SnapshotJob<'_> {
                 .flatten()
                 .any(|one| one.is_suspect(status.member_id))
         };
-        let candidates: Vec<SnapshotCandidate> = answers
+        let candidates: Vec<SnapshotCandidate> = responses
             .iter()
             .map(|(name, _, status)| snapshot_candidate(name, status, is_suspect(status)))
             .collect();
         let chosen =
             choose_snapshot_member(&candidates, self.requested_member).map_err(TakeSnapshotError::NoSuitableMember)?;
-        let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
+        let found = responses.iter().find(|(name, _, _)| *name == chosen.name);
         let (member, api, status) =
             found.ok_or(TakeSnapshotError::NoSuitableMember(SnapshotRefusal::NoMemberResponds))?;
         (self.on_progress)(Progress::MemberChosen(member));
@@ -187,7 +189,7 @@ impl SnapshotJob<'_> {
         };
         let file = match self.destination {
             SnapshotDestination::File(file) => file.clone(),
-            SnapshotDestination::Directory(folder) => join(folder, &name.to_string()),
+            SnapshotDestination::Directory(dir) => join(dir, &name.to_string()),
         };
         if let Some(recipients) = self.age_recipients.clone() {
             let encrypted =
@@ -216,7 +218,8 @@ impl SnapshotJob<'_> {
         })
     }
 
-    /// Size and checksum of what was written.
+    /// Streams the snapshot from the member into the file `draft`, and verifies it. Returns its size in bytes and its
+    /// SHA-256.
     async fn download_to_draft(
         &self,
         draft: &DraftFile,
@@ -239,9 +242,10 @@ impl SnapshotJob<'_> {
         let free_bytes = free_space(path).map_err(unwritable)?;
         let mut announced = None;
         let mut written: u64 = 0;
-        while let Some((piece, left)) = stream.next_chunk().await.map_err(api_error)? {
-            written = written.saturating_add(piece.len() as u64);
-            // The first piece says how much is to come. The disk and the patience of its user depend on that.
+        while let Some((chunk, left)) = stream.next_chunk().await.map_err(api_error)? {
+            written = written.saturating_add(chunk.len() as u64);
+            // The first chunk announces the total size, which the check of the free space and the progress messages
+            // use.
             let total = *announced.get_or_insert(written.saturating_add(left));
             let member = member.to_owned();
             match check_size(written, total, free_bytes) {
@@ -261,8 +265,8 @@ impl SnapshotJob<'_> {
                     });
                 }
             }
-            checking.update(&piece);
-            file.write_all(&piece).await.map_err(unwritable)?;
+            checking.update(&chunk);
+            file.write_all(&chunk).await.map_err(unwritable)?;
             (self.on_progress)(Progress::BytesWritten(written, total.max(written)));
         }
         file.flush().await.map_err(unwritable)?;
@@ -275,7 +279,7 @@ impl SnapshotJob<'_> {
     }
 }
 
-/// The length of the checksum, which follows the announced size.
+/// The length of the checksum that etcd sends after the announced size of a snapshot.
 const CHECKSUM_TRAILER_BYTES: u64 = 32;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -285,12 +289,13 @@ enum SizeCheck {
     LargerThanAnnounced,
 }
 
-/// Whether so many bytes of so many announced ones may be written where so many are free.
+/// Checks that a snapshot of `announced` bytes fits into `free` bytes of disk space, and that the bytes `written` so
+/// far do not exceed the announced size.
 fn check_size(written: u64, announced: u64, free: u64) -> SizeCheck {
-    let most = announced.saturating_add(CHECKSUM_TRAILER_BYTES);
-    if most > free {
+    let max = announced.saturating_add(CHECKSUM_TRAILER_BYTES);
+    if max > free {
         SizeCheck::NotEnoughFreeSpace
-    } else if written > most {
+    } else if written > max {
         SizeCheck::LargerThanAnnounced
     } else {
         SizeCheck::Fits

@@ -1,17 +1,17 @@
-//! The values of the attribute `founding`.
+//! Converts between the cluster's attribute `founding` and [`BootstrapPhase`].
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::plugin::value::Value;
 
-/// See [`BootstrapPhase::NeedsNewPermits`].
+/// The value of `founding` for [`BootstrapPhase::NeedsNewPermits`].
 pub const NEEDS_NEW_PERMITS: &str = "stranded";
-/// See [`BootstrapPhase::PermitsIssued`].
+/// The value of `founding` for [`BootstrapPhase::PermitsIssued`].
 pub const PERMITS_ISSUED: &str = "prepared";
-/// See [`BootstrapPhase::Bootstrapped`].
+/// The value of `founding` for [`BootstrapPhase::Bootstrapped`].
 pub const BOOTSTRAPPED: &str = "founded";
 
-/// The phase that the state of a cluster has.
+/// The bootstrap phase that a cluster's state records.
 pub fn phase_from_state(state: &Value) -> BootstrapPhase {
     match state.known(CLUSTER.founding()) {
         Some(BOOTSTRAPPED) => BootstrapPhase::Bootstrapped,

@@ -1,4 +1,4 @@
-//! The plan's checks of configured and existing certificate authorities: validity, trust in each other's certificates, and expiry. PURE.
+//! The plan's checks of configured and existing CAs: validity, trust in each other's certificates, and expiry. PURE.
 
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
@@ -16,16 +16,17 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
+/// How long before a CA expires a plan starts to warn. A rotation takes three applies, with days between them.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::days(90);
 
-/// An authority's kind, and the attribute by which a user gives it.
+/// For the peer CA and the client CA: the field in `certificate_authorities`, and the attribute of `tls` in which a
+/// user supplies it.
 pub(crate) const CA_FIELDS: [(Field<CaModel>, Field<String>); 2] = [
     (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
     (AUTHORITIES.client(), TLS.client_ca_certificate()),
 ];
 
-/// Checks the certificates in `tls`, and where there are none those that the cluster has.
+/// Checks the peer CA and the client CA: the certificates in `tls`, or else those in the cluster's state.
 pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let bundles = CA_FIELDS.map(|(kind, attribute)| {
@@ -68,7 +69,8 @@ pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> 
     diagnostics
 }
 
-/// Refuses a new CA whose certificates would be rejected. If the servers are not known yet, the plan during the apply tries their names.
+/// Refuses a new CA if etcd would reject the certificates that it signs. If the servers are not known yet, the plan
+/// during the apply tries their names.
 fn check_by_trial_issuance(
     kind: Field<CaModel>,
     certificate: &str,
@@ -98,7 +100,7 @@ fn check_by_trial_issuance(
     )
 }
 
-/// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
+/// Refuses to make the present peer CA the client CA, or the reverse: certificates that it signed are still in use.
 fn refuse_swapped_cas(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     let present = |kind: Field<CaModel>| {
         let text = ca_in_state(prior, kind).known(AUTHORITY.certificate());
@@ -124,7 +126,8 @@ fn error_as_sentence(error: &CertificateError) -> String {
     format!("{first}{}.", letters.as_str())
 }
 
-/// `given`: by the user; `runs`: the cluster has it already.
+/// Checks that the certificate `first` is a CA, has not expired and does not expire soon. `given` means that the user
+/// supplied it, and `runs` that the cluster already uses it.
 fn check_ca_validity(
     role: Field<CaModel>,
     first: &CertificateInfo,
@@ -169,7 +172,9 @@ fn check_ca_validity(
     Diagnostics::new()
 }
 
-/// Members trust every certificate of a bundle, and what those signed. (Go takes an intermediate one for a root, too.)
+/// Reports a peer CA and a client CA that are the same, or of which one signed the other. Members trust every
+/// certificate of a bundle, and what those signed: Go treats an intermediate one as a root. If the cluster already has
+/// these CAs (`known`), this is only a warning.
 fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
     let signs =
         |one: &CertificateInfo, other: &CertificateInfo| one.public_key == other.public_key || other.was_signed_by(one);
@@ -200,15 +205,16 @@ fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo]
     Diagnostic::from(SharedWarning::PeersAndClientsShareCa { reason, severity }).into()
 }
 
-/// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
+/// Warns if the client CA may chain to the peer CA through an intermediate CA that is in neither bundle. A client can
+/// send that one along.
 fn warn_of_unknown_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
-    // That authority and the one for clients are between.
+    // The chain would have two intermediates: the unknown CA and the client CA.
     let leads_far = |peer_ca: &&CertificateInfo| peer_ca.path_length.is_none_or(|between| between >= 2);
     let possible = clients.iter().find_map(|client_ca| {
         if client_ca.was_signed_by(client_ca) || clients.iter().any(|other| client_ca.was_signed_by(other)) {
             return None;
         }
-        // Both were signed by the same one: it is above that for peers, not below.
+        // If both have the same issuer, that issuer is above the peer CA, not below it.
         let peer_ca = peers
             .iter()
             .filter(leads_far)
@@ -221,8 +227,8 @@ fn warn_of_unknown_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]
     Diagnostic::from(SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca }).into()
 }
 
-/// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
-/// provider's configuration in `certificate_authorities`.
+/// Returns an error if no private key in `keys`, one or more PEM blocks, matches the CA. `attribute` is the member's
+/// attribute that has the keys, or `None` if they are in the provider's `certificate_authorities`.
 pub fn check_ca_private_key(
     cluster: &Value,
     kind: Field<CaModel>,

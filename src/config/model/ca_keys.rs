@@ -1,4 +1,4 @@
-//! The private keys of a cluster's certificate authorities.
+//! The private keys of a cluster's CAs.
 
 use super::cluster::ClusterCas;
 use crate::ambient::clock;
@@ -8,15 +8,16 @@ use crate::etcd::certificates::{Ca, CertificateError, ETCD_ROOT_USER, LeafCertif
 use crate::host::Secret;
 use time::Duration;
 
-/// How long the certificate is valid that the provider shows to members during one run.
+/// The lifetime of the client certificate that the provider presents to members during one run.
 pub const RUN_CERTIFICATE_LIFETIME: Duration = Duration::hours(24);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CaKeyError {
-    /// Its key or its certificate is wrong.
+    /// The CA's key or certificate is invalid, or they don't match.
     #[error(transparent)]
     InvalidCa(#[from] CertificateError),
-    /// A private key is needed and not there.
+    /// The CA's private key is needed but was not given. The fields are whom the CA is for, and the attribute that
+    /// takes the key.
     #[error(
         "a certificate can't be issued, because the private key of the CA for {0} is missing. Set the key in the provider (certificate_authorities) \
          or in the member ({1})"
@@ -24,7 +25,7 @@ pub enum CaKeyError {
     MissingKey(&'static str, &'static str),
 }
 
-/// The private keys of the authorities, as far as they are known.
+/// The private keys of the peer CA and the client CA. Each is `None` if it is not available.
 #[derive(Clone, Default)]
 pub struct CaKeys {
     pub peer: Option<PrivateKeyPem>,
@@ -43,24 +44,26 @@ impl CaKeys {
         )
     }
 
-    /// A certificate issued for this run, to talk to the members with.
+    /// Issues the short-lived client certificate with which the provider connects to the members during this run.
     ///
     /// # Errors
-    /// If the key is missing or not the certificate's.
-    pub fn issue_provider_certificate(&self, authorities: &ClusterCas) -> Result<TlsMaterial, CaKeyError> {
+    ///
+    /// If the client CA's key is missing or does not match its certificate.
+    pub fn issue_provider_certificate(&self, cas: &ClusterCas) -> Result<TlsMaterial, CaKeyError> {
         let request = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(RUN_CERTIFICATE_LIFETIME);
-        let leaf = self.issue_from_client_ca(&authorities.client.certificate, &request)?;
+        let leaf = self.issue_from_client_ca(&cas.client.certificate, &request)?;
         Ok(TlsMaterial {
-            ca_pem: authorities.client.trusted_pem().to_owned(),
+            ca_pem: cas.client.trusted_pem().to_owned(),
             cert_pem: leaf.cert_pem,
             key_pem: Secret::new(leaf.key_pem.expose()),
         })
     }
 
-    /// A certificate of the authority for clients.
+    /// Issues a certificate that is signed by the client CA, whose own certificate is `certificate`.
     ///
     /// # Errors
-    /// If the key is missing or not the certificate's.
+    ///
+    /// If the client CA's key is missing or does not match its certificate.
     pub fn issue_from_client_ca(
         &self,
         certificate: &str,
@@ -81,8 +84,7 @@ impl CaKeys {
     }
 }
 
-/// The authority of this certificate. Of several keys, as they are given while one authority takes the place of another, it is
-/// the one that fits.
+/// Builds a CA from its certificate and the matching key in `keys`, which holds several keys during a rotation.
 fn ca_with_matching_key(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, CaKeyError> {
     let each = keys.split_pem_blocks();
     if each.len() < 2 {

@@ -14,7 +14,8 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// The key of the warning that this server was not written to. The cluster's update warns, or else the member's.
+/// The key that deduplicates the warning that this server was not written to. The cluster's update warns, or else the
+/// member's.
 pub fn skipped_write_warning_key(server: &str) -> String {
     format!("{server} was not written to")
 }
@@ -32,12 +33,12 @@ impl std::fmt::Debug for CaModel {
     }
 }
 
-/// Reads a time in RFC 3339.
+/// Parses a time in RFC 3339. `None` if it is malformed.
 pub fn parse_rfc3339(text: &str) -> Option<time::OffsetDateTime> {
     time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()
 }
 
-/// Reads `tls.certificate_lifetime`.
+/// Parses `tls.certificate_lifetime`. `None` if it is malformed or out of range.
 pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
     time::Duration::try_from(
         crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE
@@ -48,17 +49,18 @@ pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
 }
 
 impl ClusterModel {
-    /// The name in its snapshots, and the time before which snapshots with that name are another cluster's.
+    /// The cluster's name as it appears in snapshot file names, and the time before which snapshots with that name
+    /// belong to an earlier cluster.
     pub fn snapshot_name_and_cutoff(&self) -> (&str, Option<time::OffsetDateTime>) {
         (&self.name, self.founded_empty_at.as_deref().and_then(parse_rfc3339))
     }
 
-    /// `None` if the members' certificates last as long as their authority.
+    /// How long the members' certificates are valid. `None` if they last as long as their CA.
     pub fn certificate_lifetime(&self) -> Option<time::Duration> {
         parse_certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
     }
 
-    /// The further names and addresses in the members' certificates for clients.
+    /// The additional DNS names and addresses in the certificates that members present to clients, in lowercase.
     pub fn extra_certificate_names(&self) -> Vec<String> {
         let names = self
             .tls
@@ -67,7 +69,7 @@ impl ClusterModel {
         names.map(|name| name.to_ascii_lowercase()).collect()
     }
 
-    /// The servers that found it, or did.
+    /// The servers of the initial members, which bootstrap the cluster: `founders`, or all servers if that is not set.
     pub fn initial_members(&self) -> BTreeSet<String> {
         let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
         named.unwrap_or_else(|| self.servers.keys().cloned().collect())
@@ -102,7 +104,7 @@ impl ClusterModel {
         self.close_silent_connections.unwrap_or(true)
     }
 
-    /// How long a connection between its members may receive nothing.
+    /// How long a connection between members may receive nothing before it counts as silent.
     pub fn peer_idle_timeout_ms(&self) -> u32 {
         timing::peer_idle_timeout_ms(
             self.election_timeout
@@ -114,16 +116,17 @@ impl ClusterModel {
         self.tls.as_ref().and_then(|tls| tls.enabled).unwrap_or(true)
     }
 
-    /// The serial numbers of the certificates that are accepted no more.
+    /// The serial numbers of the certificates in `tls.revoked`.
     pub fn revoked_serials(&self) -> BTreeSet<Serial> {
         let listed = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
         listed.flatten().filter_map(|text| Serial::parse(text).ok()).collect()
     }
 
-    /// Its server of this name.
+    /// The cluster's server with this name.
     ///
     /// # Errors
-    /// If it has none.
+    ///
+    /// If the cluster has no such server.
     pub fn server(&self, name: &str) -> Result<&ServerModel, ViewError> {
         self.servers.get(name).ok_or_else(|| ViewError::UnknownServer {
             name: name.to_owned(),
@@ -131,14 +134,14 @@ impl ClusterModel {
         })
     }
 
-    /// The token; empty only while it is not known yet.
+    /// The cluster token; empty only while it is not known yet.
     pub fn token(&self) -> &str {
         self.token.as_deref().unwrap_or_default()
     }
 }
 
-/// The topology of a cluster block or of a member's `cluster`, below `at`. `None` while something that it needs
-/// is unknown, or where there are errors.
+/// Builds the topology of a cluster block or of a member's `cluster`, and adds errors to `diagnostics` below the path
+/// `at`. `None` while a needed value is unknown, or if there are errors.
 pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
     let name = parse_name_attribute(block, CLUSTER.name(), at, diagnostics, ClusterName::parse);
     let servers_at = at.join(CLUSTER.servers());
@@ -214,7 +217,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     }
 }
 
-/// The topology of a block's `cluster`.
+/// Builds the topology of a block's `cluster` argument, as [`topology`] does.
 pub fn topology_of_cluster_argument(
     block: &Value,
     cluster: Field<ClusterModel>,

@@ -1,4 +1,5 @@
-//! The attribute `cluster` of what belongs to a cluster: the whole object, which Terraform does not store, and the text that shows its changes.
+//! The write-only `cluster` argument of resources that belong to a cluster. Terraform does not store it, so
+//! `cluster_revision` shows its changes.
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
@@ -6,11 +7,13 @@ use crate::plugin::declare::attributes;
 use crate::plugin::schema::{Attribute, RememberedSpec};
 
 attributes! {
-    /// The attributes next to a remembered `cluster`.
+    /// The computed attributes that accompany a write-only `cluster` argument.
     pub struct ClusterReference as REFERENCE {
-        /// A summary of the write-only `cluster` that plans can show: the cluster's name, its number of servers, and a digest of the object.
+        /// A summary of the write-only `cluster` that plans can show: the cluster's name, its number of servers, and a
+        /// digest of the object.
         cluster_revision: String [computed, use_state_for_unknown],
-        /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null otherwise.
+        /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null
+        /// otherwise.
         cluster_carried_over: String [computed, sensitive, verbatim],
     }
 }
@@ -22,7 +25,8 @@ const REMEMBERED_CLUSTER_SPEC: RememberedSpec = RememberedSpec {
     change_ignored_attribute: CLUSTER.measured().as_str(),
 };
 
-/// The attributes of a resource, of which `cluster` is remembered outside of plans, with those that belong to it.
+/// Marks `cluster` among a resource's attributes as remembered in private state, and adds the attributes of
+/// [`ClusterReference`].
 pub fn with_remembered_cluster(attributes: Vec<Attribute>) -> Vec<Attribute> {
     let remember = |one: Attribute| {
         if one.name == MEMBER.cluster().as_str() {
@@ -35,7 +39,7 @@ pub fn with_remembered_cluster(attributes: Vec<Attribute>) -> Vec<Attribute> {
     attributes.into_iter().map(remember).chain(next).collect()
 }
 
-/// Whether this attribute only accompanies `cluster`.
+/// Whether this attribute is one of [`ClusterReference`], which only accompany `cluster`.
 pub fn is_cluster_reference_attribute(attribute: &str) -> bool {
     [
         REMEMBERED_CLUSTER_SPEC.revision_attribute,

@@ -15,25 +15,26 @@ use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 
 const SSH_PORT: i64 = 22;
-/// flannel's default backend, which a cluster in one network has. Source: <https://docs.k3s.io/installation/requirements>.
+/// flannel's default backend, which a cluster in one network has. Source:
+/// <https://docs.k3s.io/installation/requirements>.
 const VXLAN_PORT: i64 = 8472;
-/// k3s' default `cluster-cidr`.
+/// The address range of pods: k3s' default `cluster-cidr`.
 const POD_CIDR: &str = "10.42.0.0/16";
-/// Marks an entry of `k3s_flows` that is no server of the cluster.
+/// The attribute that marks a node in `k3s_flows` as an agent, and so not a server of the cluster.
 const AGENT_ATTRIBUTE: &str = "agent";
 
 /// A service that listens on a server.
 pub(crate) struct Service {
-    /// Its name in a flow's `purpose`.
+    /// The service's name, as a flow's `purpose` shows it.
     pub(crate) purpose: &'static str,
     protocol: &'static str,
     port: ServicePort,
 }
 
 enum ServicePort {
-    /// The same port on every server.
+    /// A port that is the same on every server.
     Fixed(i64),
-    /// An attribute of the server, with its default.
+    /// The port is in this attribute of the server, or else is this default.
     FromAttribute(Field<i64>, i64),
 }
 
@@ -62,7 +63,7 @@ pub(crate) const PEER_SERVICE: Service = tcp_service(
     ServicePort::FromAttribute(SERVER.peer_port(), DEFAULT_PEER_PORT),
 );
 
-/// The service to which servers that are `outbound_only` connect.
+/// The relay's SSH link service, to which `outbound_only` servers connect.
 pub(crate) const LINK_SERVICE: Service = tcp_service("link", ServicePort::Fixed(LINK_PORT as i64));
 
 const K3S_SERVICES: [Service; 6] = [
@@ -78,7 +79,8 @@ const K3S_SERVICES: [Service; 6] = [
     },
 ];
 
-/// What a node's own pods connect to. They have purposes of their own, since configurations index the flows of one pair by purpose.
+/// The services of a node that its own pods connect to. They have separate purposes, since configurations index the
+/// flows of one pair by purpose.
 const SERVICES_FOR_PODS: [Service; 2] = [
     tcp_service("pod-kubernetes", ServicePort::Fixed(API_PORT as i64)),
     tcp_service("pod-kubelet", ServicePort::Fixed(KUBELET_PORT as i64)),
@@ -93,7 +95,7 @@ pub(crate) const EXTERNAL_SERVICES: [Service; 3] = [
     tcp_service("ssh", ServicePort::FromAttribute(SERVER.ssh().port(), SSH_PORT)),
 ];
 
-/// One connection, without what listens at its end.
+/// The source and destination of a firewall flow, without the service at the destination.
 pub(crate) struct Flow<'a> {
     pub(crate) from: (&'a str, &'a Value),
     pub(crate) to: (&'a str, &'a Value),
@@ -123,7 +125,7 @@ pub(crate) fn flows_type() -> Type {
     Type::Map(Box::new(attributes_type(&FLOW.attributes())))
 }
 
-/// Every server connects to every other one.
+/// The flows from every server to these services on every other server, as a Terraform map.
 pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services: &[Service]) -> Result<Value, String> {
     let mut flows = BTreeMap::new();
     for (to, server) in servers {
@@ -142,7 +144,8 @@ pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services:
                     0 => from.clone(),
                     _ => format!("{from} ({})", index + 1),
                 };
-                // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be reached.
+                // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be
+                // reached.
                 let by_link = !same && is_outbound_only(server);
                 let keeps =
                     is_outbound_only(other) && !is_outbound_only(server) && has_peers_in_other_networks(servers, other);
@@ -171,7 +174,8 @@ pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services:
     Ok(Value::Map(flows))
 }
 
-/// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's, if the caller gave it.
+/// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's,
+/// if the caller gave it.
 pub(crate) fn flows_between_k3s_nodes(
     nodes: &BTreeMap<String, Value>,
     remote_agents: Option<bool>,
@@ -259,7 +263,7 @@ pub(crate) fn is_outbound_only(server: &Value) -> bool {
     server.known(SERVER.outbound_only()) == Some(true)
 }
 
-/// Whether there are servers in other networks than this one's.
+/// Whether any of `servers` is in a different network than `server`.
 fn has_peers_in_other_networks(servers: &BTreeMap<String, Value>, server: &Value) -> bool {
     servers
         .values()
@@ -280,7 +284,7 @@ fn source_addresses(server: &Value, same_network: bool) -> Option<Vec<&Value>> {
     }
 }
 
-/// The range of one address.
+/// The CIDR range that holds just this address, or `0.0.0.0/0` for a DNS name.
 fn single_address_cidr(address: &Value) -> Result<Value, String> {
     let Some(text) = address.as_str() else {
         return Ok(address.clone());
@@ -295,7 +299,7 @@ fn single_address_cidr(address: &Value) -> Result<Value, String> {
 }
 
 attributes! {
-    /// A flow as Terraform gets it.
+    /// A firewall flow as the provider's functions return it to Terraform.
     pub(crate) struct FlowObject as FLOW {
         from: String,
         from_network: String,

@@ -16,11 +16,11 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
-/// Where k3s listens for other servers, agents and `kubectl`.
+/// The port at which k3s listens for other servers, agents and `kubectl`.
 pub const API_PORT: u16 = 6443;
 
-/// Whether two values of `datastore` are the same etcd, as far as they tell. Either only ports and files differ. Or members come and go, while
-/// one stays and the authority stays. The members of one cluster have names in one domain.
+/// Whether two values of `datastore` appear to be the same etcd cluster. They do if only ports and files differ, or if
+/// members changed while at least one member and the CA file stay. The members of one cluster have names in one domain.
 pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     let hosts = |datastore: &Value| -> BTreeSet<String> {
         let endpoints = datastore.known(DATASTORE.endpoint()).unwrap_or_default();
@@ -45,22 +45,24 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
 }
 
 impl K3sClusterModel {
-    /// The ID; empty only while it is not known yet.
+    /// The cluster's ID; empty only while it is not known yet.
     pub fn id(&self) -> &str {
         self.id.as_deref().unwrap_or_default()
     }
 
-    /// The service that is started after the translation.
+    /// The name of the k3s service, which is started after the address translation is set up.
     pub fn service_name(&self) -> &str {
         self.service.as_deref().unwrap_or("k3s.service")
     }
 
-    /// Whether nodes are in several networks. The options of flannel, the advertised addresses and the rules for pods follow from it.
+    /// Whether nodes are in several networks. The options of flannel, the advertised addresses and the rules for pods
+    /// follow from it.
     pub fn spans_networks(&self, topology: &Topology) -> bool {
         topology.has_several_networks() || self.remote_agents == Some(true)
     }
 
-    /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
+    /// The k3s cluster's embedded etcd as a [`ClusterModel`] with only a name, servers and the ID, for code that etcd
+    /// and k3s share. A client for it must reach members by address.
     pub fn as_etcd_cluster(&self) -> ClusterModel {
         ClusterModel {
             founded_empty_at: None,
@@ -84,7 +86,8 @@ impl K3sClusterModel {
     }
 }
 
-/// The topology of a cluster block, or of a server's `cluster`. `None` while something is unknown, or where there are errors.
+/// Builds the topology of a k3s cluster block, or of a server's `cluster`. `None` while a needed value is unknown, or
+/// if there are errors.
 pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
     // Members of k3s have no DNS names, so the domain doesn't matter.
     let as_cluster = object!(CLUSTER {
@@ -148,7 +151,8 @@ pub fn has_embedded_etcd(block: &Value) -> Option<bool> {
     }
 }
 
-/// The translation of a cluster block with the addresses that were given before. `None` where there are errors.
+/// Builds the address translation of a k3s cluster block, keeping the member addresses that are already `assigned`.
+/// `None` while the pool is unknown, or if there are errors.
 pub fn address_translation(
     block: &Value,
     topology: &Topology,
@@ -262,9 +266,9 @@ mod tests {
         ]);
         let mut diagnostics = Diagnostics::new();
         assert!(topology(&cluster, &Path::root(), &mut diagnostics).is_none());
-        let said: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();
+        let reported: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();
         assert_eq!(
-            said,
+            reported,
             ["A k3s cluster with a datastore can't have an outbound_only server"]
         );
     }

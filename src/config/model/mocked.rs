@@ -1,14 +1,15 @@
 //! A mocked provider's placeholders for computed values, such as 0 for a port.
 //!
-//! With `mock_provider "etcd" {}`, `terraform test` makes up the values of `etcd_server` and has this provider validate what takes them. It asks for no
-//! plan and no apply. So a port 0 counts as left out where a configuration is only validated, and the addresses are checked all the same. A plan
-//! refuses a port 0 that a user wrote.
+//! With `mock_provider "etcd" {}`, `terraform test` makes up the values of `etcd_server` and has this provider validate
+//! what takes them. It requests no plan and no apply. So a port 0 counts as left out where a configuration is only
+//! validated, and the addresses are checked all the same. A plan refuses a port 0 that a user wrote.
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::plugin::value::Value;
 
-/// The configuration of a cluster, or the `cluster` of what belongs to one, for validation alone.
+/// A copy of a cluster's configuration, or of another block's `cluster`, in which each port 0 is unset. Only for
+/// validation.
 pub fn without_mocked_ports(cluster: &Value) -> Value {
     let mut cluster = cluster.clone();
     if let Some(servers) = cluster.known(CLUSTER.servers()) {
@@ -20,7 +21,7 @@ pub fn without_mocked_ports(cluster: &Value) -> Value {
     cluster
 }
 
-/// The same for one server.
+/// A copy of one server's configuration in which each port 0 is unset. Only for validation.
 pub fn server_without_mocked_ports(server: &Value) -> Value {
     let mut server = server.clone();
     for port in [SERVER.peer_port(), SERVER.client_port()] {

@@ -1,5 +1,5 @@
-//! Keeps a cluster's state true after an update that failed half-way. A server that was not written to has what it had, and one that the cluster
-//! could not be taken off is still the cluster's. The next plan shows both.
+//! Keeps a cluster's state accurate after an update that failed halfway. A server that was not written to keeps its
+//! prior entries, and one that could not be removed stays in the cluster. The next plan shows both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,9 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::field::MapField;
 use crate::plugin::value::Value;
 
-/// Puts what was not done back into the state. `unwritten` are servers that were not written to, `remaining` those that did not leave.
-/// `by_server` are the attributes that have one entry for each server.
+/// Restores the prior state's entries for the servers whose update did not happen. `unwritten` are servers that were
+/// not written to, `remaining` those that could not be removed. `by_server` are the attributes that have one entry for
+/// each server.
 pub fn restore_prior_entries(
     state: &mut Value,
     prior: &Value,
@@ -51,7 +52,7 @@ mod tests {
             .prop_map(|names| names.into_iter().map(str::to_owned).collect())
     }
 
-    /// A state of these servers in which everything is as one apply made it.
+    /// A cluster state with these servers, in which each entry names the `apply` that wrote it.
     fn state_after_apply(servers: &BTreeSet<String>, apply: &str) -> Value {
         let of = |what: &str| {
             let entries = servers

@@ -11,29 +11,29 @@ use crate::core::membership::preflight::{CHECKS, PEER_PORTS, ROUND_TRIPS};
 use crate::plugin::value::{Value, from_value};
 
 impl PreflightModel {
-    /// Reads it from a configuration or a plan.
+    /// Reads `preflight` from a cluster's configuration or plan. Unknown values count as unset.
     pub fn from_cluster(block: &Value) -> Self {
         from_value(&block.get(CLUSTER.preflight()).unknown_as_null()).unwrap_or_default()
     }
 
-    /// Whether the user wants the check of this name.
+    /// Whether the preflight check with this name is enabled, as it is by default.
     pub fn is_check_enabled(&self, check: &str) -> bool {
         debug_assert!(CHECKS.iter().any(|known| known.name == check));
         self.switches.get(check) != Some(&Some(false))
     }
 
-    /// Whether servers dial each other.
+    /// Whether the preflight has the servers connect to each other's peer ports.
     pub fn tests_peer_ports(&self) -> bool {
         self.is_check_enabled(PEER_PORTS.name)
     }
 
-    /// Whether what is measured decides on etcd's timing.
+    /// Whether the preflight measures round trips, from which etcd's heartbeat interval and election timeout follow.
     pub fn measures_round_trips(&self) -> bool {
         self.tests_peer_ports() && self.is_check_enabled(ROUND_TRIPS.name)
     }
 }
 
-/// The servers whose members are to listen for peers at another port than before.
+/// The servers that stay on their machine while the plan changes their peer port.
 pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
     let moved = servers.filter(|(name, server)| {
@@ -44,14 +44,14 @@ pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<St
     moved.map(|(name, _)| name.clone()).collect()
 }
 
-/// The servers that a plan needs a preflight for: all of them where the cluster is to be founded, else those that come. `None` while
-/// that is not known.
+/// The servers that a plan needs a preflight for: all of them if the cluster is to be bootstrapped, else those that are
+/// new, moved or reached differently. `None` while the servers are not known.
 pub fn servers_needing_preflight(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let servers = planned.known(CLUSTER.servers())?;
-    let founds = prior.is_null() || prior.known(CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS);
+    let bootstraps = prior.is_null() || prior.known(CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS);
     let fresh = servers.iter().filter(|(name, server)| {
         let before = prior.get(CLUSTER.servers()).entry(name);
-        founds
+        bootstraps
             || before.is_null()
             || may_be_another_machine(before, server)
             || has_link_settings_changed(before, server)

@@ -1,6 +1,7 @@
 //! Private state: data that Terraform stores next to a block's state, and sends with each request. No user sees it.
 //!
-//! It is JSON with a version. Earlier providers wrote words with spaces between them. Both forms are read, and the next change writes JSON.
+//! It is JSON with a version. Earlier provider versions wrote space-separated tokens. Both forms are read, and the next
+//! change writes JSON.
 
 use std::collections::BTreeSet;
 
@@ -10,42 +11,48 @@ use serde::{Deserialize, Serialize};
 use crate::core::membership::leaving::ClusterPlan;
 use crate::core::membership::object_id::TerraformObjectId;
 
-/// The version that is written. A reader drops what it does not know, so another version is needed only if a field changes its meaning.
+/// The version of the JSON format that is written. A reader ignores unknown fields, so a new version is needed only if
+/// a field changes its meaning.
 const FORMAT_VERSION: u32 = 1;
 
-/// A fact that one request of Terraform's leaves for the next one.
+/// A flag in a resource's private state, which one Terraform request sets for a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PrivateFlag {
-    /// The create of a member was stopped before the member was verified.
+    /// The create of a member was interrupted before the member was verified.
     CreateNotVerified,
-    /// The object is to be created. Terraform gives this to the delete of the object that it replaces too. So that delete is told from
-    /// one for good.
+    /// The plan creates the object. Terraform also passes this to the delete of the object that it replaces, which can
+    /// so tell a replacement from a permanent removal.
     PlannedCreate,
-    /// The object's cluster stays, as far as this run's plan of the cluster was seen.
+    /// This run's plan keeps the object's cluster.
     ClusterStays,
-    /// This run plans the object's cluster later. So it was not known yet whether the cluster stays.
+    /// This run plans the object's cluster after the object, so whether the cluster stays was not known yet.
     ClusterPlanUnknown,
-    /// The cluster is to be recovered without the member's server, as this run's plan of the cluster says.
+    /// This run's plan of the cluster recovers it without the member's server.
     ServerLostInRecovery,
-    /// The server could not be reached when the member's view of the others changed.
+    /// The member's server was unreachable when its peer addresses changed, so it still has the old ones.
     ViewNotWritten,
-    /// The last refresh found that the thing belongs to another object, or that its record came with a snapshot.
+    /// The last refresh found that another Terraform object owns the resource, or that its ownership claim was restored
+    /// from a snapshot.
     OwnedByOtherObject,
-    /// The object was just imported: whatever object the thing belonged to, it is this one's now.
+    /// The object was just imported, so it takes over the ownership claim from any other Terraform object.
     JustImported,
-    /// An import made the object, and no apply has changed it since. The state may have the same thing at another address.
+    /// An import created the object, and no apply has changed it since. The state may have the same resource at another
+    /// address.
     UnchangedSinceImport,
-    /// The member has answered as one of a quorum. No founding permit is for it any more.
+    /// The member has responded as part of a quorum, so it must never get a bootstrap permit again.
     HadQuorum,
-    /// The plan keeps the object's block. The create of a replacement gets this, and is the same block.
+    /// The plan keeps the object's block in the configuration. The create of a replacement gets this flag, and so knows
+    /// that it is the same block.
     BlockStaysInConfig,
-    /// The state has a key's value byte for byte. Earlier providers stored a cleaned copy.
+    /// The state has a key's value byte for byte. Earlier provider versions stored a sanitized copy.
     StoresExactValue,
     /// The configuration gives a key's value in base64.
     ValueIsBase64,
-    /// The k3s server that is to be created has `keep_data`. The delete of the one that it replaces has only its own state.
+    /// The k3s server that is to be created has `keep_data`. The delete of the server that it replaces needs this flag,
+    /// since it sees only its own state.
     ReplacementKeepsData,
-    /// The plan of the object's delete had `allow_unreachable`. The job that applies it may have another environment.
+    /// The plan of the object's delete had `allow_unreachable`. The job that applies the plan may have a different
+    /// environment.
     AllowsUnreachable,
     /// The last refresh found that the certificate is to be renewed.
     RenewalDue,
@@ -74,7 +81,8 @@ impl PrivateFlag {
         Self::ServerNotObserved,
     ];
 
-    /// Its code, in both forms. Never changed: it is in the states of users.
+    /// The text that represents the flag in private state, in JSON and in the legacy format. It must never change: it
+    /// is in users' states.
     fn code(self) -> &'static str {
         match self {
             Self::CreateNotVerified => "unverified",
@@ -105,18 +113,19 @@ impl PrivateFlag {
 /// The private state of a member, a k3s server, a snapshot, a role, a user or access control.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrivateState {
-    /// The identity of Terraform's object. Objects of the first versions of the provider have none.
+    /// The ID of the Terraform object. Objects that the first versions of the provider created have none.
     pub object_id: Option<TerraformObjectId>,
-    /// The role, the user or the access control that is to be created.
+    /// Identifies the role, user or `etcd_auth` that the plan creates.
     pub planned_access_resource: Option<String>,
-    /// The run of Terraform that has planned the object's delete.
+    /// The ID of the Terraform run that planned the object's delete.
     pub delete_run_id: Option<String>,
-    /// The codes of the reasons for which a plan restarts its member. `None` if the plan promises nothing.
+    /// The codes of the reasons for which the plan restarts the member. `None` if the plan makes no promise about
+    /// restarts.
     pub planned_restart_reasons: Option<BTreeSet<String>>,
     flags: BTreeSet<PrivateFlag>,
 }
 
-/// [`PrivateState`] as it is written.
+/// The JSON form of [`PrivateState`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct PrivateStateJson {
@@ -139,7 +148,7 @@ struct PrivateStateJson {
 }
 
 impl PrivateState {
-    /// With this identity and no notes.
+    /// A private state with this object ID and no flags.
     pub fn for_object(object_id: Option<TerraformObjectId>) -> Self {
         Self {
             object_id,
@@ -147,13 +156,13 @@ impl PrivateState {
         }
     }
 
-    /// Of an object that is to be created, where Terraform brought this. The identity of an object that it replaces stays: the delete of that
-    /// one gets the same private state.
+    /// The private state for the plan of a create, given the bytes that Terraform sent. It keeps the ID of the object
+    /// that is replaced, since the delete of that object gets the same private state.
     pub fn for_planned_create(private: &[u8]) -> Self {
         Self::for_object(Self::decode(private).object_id).with_flag(PrivateFlag::PlannedCreate)
     }
 
-    /// Reads both forms.
+    /// Decodes private state from JSON, or from the legacy format of space-separated tokens.
     pub fn decode(private: &[u8]) -> Self {
         if let Some(written) = parse_if_json::<PrivateStateJson>(private) {
             return Self {
@@ -179,7 +188,7 @@ impl PrivateState {
         }
     }
 
-    /// The bytes for Terraform: none if there is nothing to keep.
+    /// Encodes the private state as JSON for Terraform. Empty if there is nothing to store.
     pub fn encode(&self) -> Vec<u8> {
         if *self == Self::default() {
             return Vec::new();
@@ -204,7 +213,8 @@ impl PrivateState {
         self
     }
 
-    /// The same with this note exactly if it `holds`. A failed delete keeps its private state, so an earlier plan's note may be there.
+    /// Sets the flag if `holds` is true, and clears it otherwise. A failed delete keeps its private state, so a flag
+    /// from an earlier plan may be there.
     pub fn with_flag_set_to(self, holds: bool, note: PrivateFlag) -> Self {
         if holds {
             self.with_flag(note)
@@ -218,13 +228,14 @@ impl PrivateState {
         self
     }
 
-    /// The same for the delete of an object that the plan has go.
+    /// Records, for the planned delete of this object, what the plan does to the object's cluster.
     pub fn with_cluster_plan(self, plan: ClusterPlan) -> Self {
         self.with_flag_set_to(plan == ClusterPlan::Stays, PrivateFlag::ClusterStays)
             .with_flag_set_to(plan == ClusterPlan::Unknown, PrivateFlag::ClusterPlanUnknown)
     }
 
-    /// The plan that [`Self::with_cluster_plan`] noted, and the same without it. It holds for one run.
+    /// Returns the cluster plan that [`Self::with_cluster_plan`] recorded, and the private state without it, since it
+    /// holds for one run only.
     pub fn take_cluster_plan(self) -> (ClusterPlan, Self) {
         let plan = match (
             self.has_flag(PrivateFlag::ClusterStays),
@@ -246,20 +257,22 @@ impl PrivateState {
 #[serde(default)]
 pub struct ClusterPrivateState {
     version: u32,
-    /// The servers that could not be reached when their view of the others changed.
+    /// The servers that were unreachable when their peer addresses changed, and so still have the old ones.
     #[serde(rename = "unwritten")]
     pub unwritten_servers: BTreeSet<String>,
-    /// As [`PrivateFlag::AllowsUnreachable`].
+    /// Whether the plan of the cluster's delete had `allow_unreachable`, as [`PrivateFlag::AllowsUnreachable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allows_unreachable: bool,
-    /// A revision that a restore, a recovery or a rollback has raised the cluster to. A later rollback needs it if no member is left to ask.
+    /// The revision to which a restore, a recovery or a rollback has raised the cluster. A later rollback needs it if
+    /// no member is left to query.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raised_revision: Option<i64>,
     /// The servers that updates have removed from the cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "removed")]
     pub removed_servers: BTreeSet<String>,
-    /// The servers of an adopted cluster that await no adoption. A machine from the old image has the old service all the same.
+    /// The servers of an adopted cluster that no longer await adoption, even if a new machine from the old image has
+    /// the old service.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "adopted")]
     pub adopted_servers: BTreeSet<String>,
@@ -274,7 +287,8 @@ impl ClusterPrivateState {
         }
     }
 
-    /// The bytes that a plan passes on. A delete gets them from its own plan, or from that of the create that replaces it.
+    /// The private state that a plan returns: `private` with `allows_unreachable` updated. A delete gets it from its
+    /// own plan, or from that of the create that replaces it.
     pub fn encode_for_plan(private: &[u8], allows_unreachable: bool) -> Vec<u8> {
         Self {
             allows_unreachable,
@@ -283,7 +297,8 @@ impl ClusterPrivateState {
         .encode()
     }
 
-    /// Reads both forms. The words of the earlier one are the names of the servers.
+    /// Decodes a cluster's private state from JSON, or from the legacy format: the space-separated names of the
+    /// unwritten servers.
     pub fn decode(private: &[u8]) -> Self {
         parse_if_json(private).unwrap_or_else(|| {
             let names = String::from_utf8_lossy(private);
@@ -291,7 +306,7 @@ impl ClusterPrivateState {
         })
     }
 
-    /// The bytes for Terraform: none if there is nothing to keep.
+    /// Encodes the private state as JSON for Terraform. Empty if there is nothing to store.
     pub fn encode(&self) -> Vec<u8> {
         let versioned = Self {
             version: FORMAT_VERSION,
@@ -304,7 +319,8 @@ impl ClusterPrivateState {
     }
 }
 
-/// No word of the earlier form begins with a brace.
+/// Parses private state as JSON; malformed JSON gives the default. `None` for the legacy format, which never begins
+/// with a brace.
 fn parse_if_json<T: DeserializeOwned + Default>(private: &[u8]) -> Option<T> {
     let read = private.starts_with(b"{").then(|| serde_json::from_slice(private))?;
     Some(read.unwrap_or_else(|error| {
@@ -350,7 +366,7 @@ mod tests {
         }
     }
 
-    /// The forms that are in states of users, as the versions before JSON wrote them.
+    /// The legacy format is in users' states, as provider versions without JSON wrote it.
     #[test]
     fn legacy_format_is_decoded() {
         for (private, private_state) in [
@@ -399,7 +415,7 @@ mod tests {
         assert_eq!(ClusterPrivateState::default().encode(), b"");
     }
 
-    /// A newer provider may have written more.
+    /// A newer provider version may have written entries that this one does not know.
     #[test]
     fn unknown_entries_are_dropped() {
         let newer = br#"{"version":2,"object":"0a","notes":["created","of-tomorrow"],"more":{}}"#;

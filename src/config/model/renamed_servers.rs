@@ -1,12 +1,12 @@
-//! The names that a plan gives to the machines of other names.
+//! Detects plans that give an existing machine a different server name.
 
 use super::server::{ServerModel, has_same_location};
 use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::value::{Value, from_value};
 use std::collections::BTreeMap;
 
-/// The names that a plan gives to places where other names were, with those: as far as the plan knows. A machine whose name leaves may get
-/// a new one.
+/// Maps each server name that the plan moves onto the machine of another name to that previous name, as far as
+/// addresses are known. A plain rename, to a new name from one that leaves the cluster, is not included.
 pub fn shifted_server_names(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
     let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return BTreeMap::new();
@@ -29,7 +29,7 @@ pub fn shifted_server_names(prior: &Value, planned: &Value) -> BTreeMap<String, 
     shifted
 }
 
-/// Whether a plan gives a new name to a machine.
+/// Whether the plan gives an existing machine a server name that the cluster did not have.
 pub fn renames_a_machine(prior: &Value, planned: &Value) -> bool {
     let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return false;
@@ -38,7 +38,7 @@ pub fn renames_a_machine(prior: &Value, planned: &Value) -> bool {
     new.any(|(_, server)| before.values().any(|there| has_same_location(there, server)))
 }
 
-/// The servers of a plan, as far as they are known.
+/// Decodes the servers of a plan, by name. Servers whose required values are unknown are left out.
 pub fn planned_server_models(planned: &Value) -> BTreeMap<String, ServerModel> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
     let known = servers.filter_map(|(name, server)| {
@@ -52,7 +52,7 @@ pub fn planned_server_models(planned: &Value) -> BTreeMap<String, ServerModel> {
 mod tests {
     use super::*;
 
-    /// Servers by name and the last part of their address.
+    /// A cluster value with these servers, each given as its name and the last octet of its address.
     fn cluster_with_servers(servers: &[(&str, u8)]) -> Value {
         let server = |(name, place): &(&str, u8)| {
             let address = format!("10.0.0.{place}");

@@ -12,13 +12,14 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 impl ServerModel {
-    /// The address to connect to by SSH, unless `ssh.host` says otherwise.
+    /// The address to connect to by SSH, unless `ssh.host` overrides it.
     pub fn ssh_address(&self) -> &str {
         self.public_address.as_deref().unwrap_or(&self.private_address)
     }
 }
 
-/// The servers of both maps that SSH reaches at another address or port. Their old machines can be told from the new ones.
+/// The servers in both maps whose SSH host, port or bastion differs. Their old machines can be distinguished from the
+/// new ones.
 pub fn servers_with_new_ssh_route(
     before: &BTreeMap<String, ServerModel>,
     after: &BTreeMap<String, ServerModel>,
@@ -34,7 +35,7 @@ pub fn servers_with_new_ssh_route(
     moved.map(|(name, _)| name.clone()).collect()
 }
 
-/// The attribute that an error of the topology is about.
+/// The attribute of a server that a topology error refers to.
 pub fn attribute_for_field(field: ServerField) -> Field {
     match field {
         ServerField::Name => SERVER.name().untyped(),
@@ -47,7 +48,7 @@ pub fn attribute_for_field(field: ServerField) -> Field {
     }
 }
 
-/// The attributes that say where a server is, and which key it shows.
+/// The attributes that determine where a server is and which host key it presents.
 pub fn location_attributes() -> [Field; 6] {
     [
         SERVER.private_address().untyped(),
@@ -59,28 +60,31 @@ pub fn location_attributes() -> [Field; 6] {
     ]
 }
 
-/// Whether a server is to be at another place than it was, by its addresses or the way to it, or to show another key. Then it may be
-/// another machine. The same if its instance or its revision changes.
+/// Whether the planned server may be a different machine than the prior one: its addresses, SSH route, host key,
+/// `instance_id` or `machine_revision` change.
 pub fn may_be_another_machine(prior: &Value, planned: &Value) -> bool {
     let differs = |name: &Field| prior.get(name) != planned.get(name);
     let moved = location_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
     !prior.is_null() && (moved || has_another_instance_id(prior, planned))
 }
 
-/// Whether the user says that the machine is new. An ID that is only added or taken away says nothing.
+/// Whether `instance_id` changes, by which the user declares a new machine. Only adding or removing the ID does not
+/// count.
 pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
     let (before, after) = (prior.get(SERVER.instance_id()), planned.get(SERVER.instance_id()));
     !before.is_null() && !after.is_null() && before != after
 }
 
-/// Whether its member is to be reached in another way from other networks: by a link, or no longer by one.
+/// Whether `outbound_only` or `ssh_link` changes, so that other networks start or stop reaching the server through an
+/// SSH link.
 pub fn has_link_settings_changed(prior: &Value, planned: &Value) -> bool {
     let is = |server: &Value, name: &Field<bool>| server.known(name) == Some(true);
     let ways = [SERVER.outbound_only(), SERVER.ssh_link()];
     !prior.is_null() && ways.iter().any(|name| is(prior, name) != is(planned, name))
 }
 
-/// Whether two servers, as far as both are known, are at the same place: the same way in, or the same private address of one network.
+/// Whether two servers are known to be at the same location: the same SSH route, or the same private address in one
+/// network.
 pub fn has_same_location(one: &Value, other: &Value) -> bool {
     let known = |value: &Value| value.as_str().map(str::to_owned);
     let way = |server: &Value| {
@@ -111,7 +115,7 @@ pub fn has_same_location(one: &Value, other: &Value) -> bool {
     same_way || private(one).is_some_and(|one| private(other) == Some(one))
 }
 
-/// Where a server is, as a person reads it.
+/// A server's addresses as text for a message, in the syntax of the configuration.
 pub fn describe_addresses(server: &ServerModel) -> String {
     let mut text = format!("private_address = \"{}\"", server.private_address);
     if let Some(public) = &server.public_address {
@@ -123,8 +127,8 @@ pub fn describe_addresses(server: &ServerModel) -> String {
     text
 }
 
-/// The pinned key of the bastion in the plan of a server that stays where it is. It stays too, also where there is none, so that nothing
-/// becomes unknown for other changes.
+/// The planned `bastion_host_key` of a server that does not move: unknown if its bastion changes, and else the prior
+/// value, even null, so that unrelated changes make nothing unknown.
 pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
     let bastion = SERVER.ssh().bastion();
     if prior.get(bastion) == planned.get(bastion) {
@@ -134,8 +138,8 @@ pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
     }
 }
 
-/// Reads the server, as far as the topology needs it, from a value that may have unknowns. `None` where something
-/// is unknown; problems are put on the attribute below `at`.
+/// Converts a server's value, which may have unknowns, to the topology's [`Server`]. `None` if a needed value is
+/// unknown or invalid; errors are reported on the attributes below `at`.
 pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
     let mut fields = ServerFieldParser {
         value,
@@ -224,7 +228,7 @@ impl ServerFieldParser<'_> {
         let number = match value {
             Value::Null => Some(default),
             Value::Unknown => return None,
-            // Terraform's numbers may be fractions, or larger than any that is counted here.
+            // Terraform's numbers may be fractions, or too large for an `i64`.
             number => number.as_i64(),
         };
         let port = number

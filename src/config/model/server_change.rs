@@ -1,11 +1,13 @@
-//! Refuses a member that would move to another server. Terraform would replace it, and with `count` it would replace several at once.
+//! Refuses a member that would move to another server. Terraform would replace it, and with `count` it would replace
+//! several at once.
 
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// An error, if the plan has a member of this block at another server than before.
+/// Returns an error if the plan moves a member to a different server. `block` is the member's resource type, for the
+/// message.
 pub fn refuse_move_to_other_server(resource_type: &str, prior: &Value, planned: &Value) -> Diagnostics {
     let (Some(old_server), Some(new_server)) = (prior.known(MEMBER.server()), planned.known(MEMBER.server())) else {
         return Diagnostics::new();
@@ -31,8 +33,8 @@ mod tests {
         let refused =
             |before: Value, after: Value| refuse_move_to_other_server("etcd_member", &before, &after).has_errors();
         assert!(refused(on("a1".into()), on("a2".into())));
-        let said = refuse_move_to_other_server("etcd_member", &on("a1".into()), &on("a2".into()));
-        assert_eq!(said.iter().next().unwrap().code, Some("member-server-changed"));
+        let reported = refuse_move_to_other_server("etcd_member", &on("a1".into()), &on("a2".into()));
+        assert_eq!(reported.iter().next().unwrap().code, Some("member-server-changed"));
         assert!(!refused(on("a1".into()), on("a1".into())));
         assert!(!refused(Value::Null, on("a1".into())));
         assert!(!refused(on("a1".into()), on(Value::Unknown)));

@@ -6,25 +6,25 @@ use crate::plugin::value::Value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceState {
     Running,
-    /// systemd starts it.
+    /// systemd is starting the service.
     Starting,
     Stopped,
     Failed,
-    /// It ends again and again.
+    /// The process exits repeatedly, and the service keeps restarting it.
     Restarting,
-    /// It runs, and has to be restarted for a change that was made.
+    /// The service runs, but needs a restart to apply a change that was already written.
     RestartPending,
-    /// It runs, and answers no client.
+    /// The service runs, but responds to no client.
     Unresponsive,
-    /// It runs, and its etcd has no vote yet.
+    /// The service runs, and its etcd member is still a learner without a vote.
     Learner,
-    /// Its member was taken out of the cluster by other means.
+    /// The member was removed from the cluster outside of Terraform.
     MemberRemoved,
-    /// It runs, and certificates of its etcd have ended. k3s renews them when it starts.
+    /// The service runs, but certificates of its etcd have expired. k3s renews them when it starts.
     CertificatesExpired,
-    /// It runs, or would, as the member of another server, whose data it has.
+    /// The server has a copy of another server's data, so it runs, or would run, as that server's member.
     HasCopiedData,
-    /// Another object of Terraform's has it.
+    /// Another Terraform object owns the member.
     OwnedByOtherObject,
 }
 
@@ -46,12 +46,12 @@ impl ServiceState {
         }
     }
 
-    /// Whether a state has this one.
+    /// Whether the attribute `service` of `state` has this value.
     pub fn is_recorded_in(self, state: &Value) -> bool {
         state.known(MEMBER.service()) == Some(self.code())
     }
 
-    /// Sets it in a plan or state.
+    /// Sets the attribute `service` of a plan or state to this value.
     pub fn write_to(self, block: &mut Value) {
         block.set(MEMBER.service(), self.code());
     }

@@ -11,23 +11,24 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// `etcd_auth`. Users and roles have these attributes too.
+    /// The attributes of `etcd_auth`. Users and roles have these attributes too.
     pub struct AuthModel as AUTH {
-        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
+        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
+        /// block.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
         /// The cluster's name.
         id: String [computed, use_state_for_unknown],
     }
 
-    /// `etcd_user`.
+    /// The attributes of `etcd_user`.
     pub struct UserModel as USER {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the user. A client whose certificate has this common name logs in as this user.
         name: String [required, requires_replace],
         /// The names of the user's roles. The role `root` allows everything.
         roles: BTreeSet<String>,
-        /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a password, the user can log in only with
-        /// such a certificate. Needs `password_wo_version`.
+        /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a
+        /// password, the user can log in only with such a certificate. Needs `password_wo_version`.
         password_wo: String [sensitive, write_only, check(check_password_not_empty)],
         /// The version of `password_wo`. Raise it to set a new password.
         password_wo_version: i64,
@@ -35,7 +36,7 @@ attributes! {
         id: String [computed, use_state_for_unknown],
     }
 
-    /// `etcd_role`.
+    /// The attributes of `etcd_role`.
     pub struct RoleModel as ROLE {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the role.
@@ -46,16 +47,17 @@ attributes! {
         id: String [computed, use_state_for_unknown],
     }
 
-    /// `etcd_key`.
+    /// The attributes of `etcd_key`.
     pub struct KeyModel as KEY {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
         key: String [required, requires_replace, check(check_key_name)],
-        /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and `value_base64_wo`. If etcd has bytes that
-        /// can't be a Terraform string, a refresh sets `value` to null and fills `value_base64`.
+        /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and
+        /// `value_base64_wo`. If etcd has bytes that can't be a Terraform string, a refresh sets `value` to null and
+        /// fills `value_base64`.
         value: String,
-        /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may move a secret from `value` to this
-        /// attribute.
+        /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may
+        /// move a secret from `value` to this attribute.
         value_base64: String [optional_computed, sensitive, check(check_base64)],
         /// The key's value, for secrets. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
@@ -69,7 +71,7 @@ attributes! {
         id: String [computed, use_state_for_unknown],
     }
 
-    /// An element of `permissions`.
+    /// An element of a role's `permissions`: the access to a key, a prefix or a range.
     pub struct PermissionModel as PERMISSION {
         /// The access to grant: `read`, `write` or `readwrite`. Deleting counts as writing, and watching as reading.
         access: String [required],
@@ -91,7 +93,8 @@ fn check_key_name(value: &Value) -> Option<Diagnostic> {
     is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
 }
 
-/// The bytes of a value in base64. Programs and heredocs break it into lines.
+/// Decodes base64, ignoring padding and the line breaks that tools and heredocs insert. `None` if the text is not valid
+/// base64.
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()

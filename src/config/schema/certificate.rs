@@ -6,21 +6,26 @@ use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 attributes! {
-    /// The resource and the ephemeral resource. Each omits some attributes.
+    /// The attributes of `etcd_client_certificate`, both as a resource and as an ephemeral resource. Each omits some of
+    /// them.
     pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(cluster_inputs(true))],
-        /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the client's user. Leave it out for a client
-        /// of etcd's HTTP gateway, such as Patroni: with authentication enabled, the gateway refuses certificates that have a common name, and such a
-        /// client logs in with a password.
+        /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
+        /// client's user. Leave it out for a client of etcd's HTTP gateway, such as Patroni: with authentication
+        /// enabled, the gateway refuses certificates that have a common name, and such a client logs in with a
+        /// password.
         common_name: String,
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
         lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
-        /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a third of `lifetime`.
+        /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a
+        /// third of `lifetime`.
         renew_before: String [check(|value| CLIENT_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
-        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
+        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not
+        /// have it.
         client_ca_private_key_wo: String [sensitive, write_only],
-        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
+        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not
+        /// have it.
         client_ca_private_key: String [sensitive],
         /// The certificate in PEM.
         certificate_pem: String [computed, verbatim],
@@ -33,7 +38,8 @@ attributes! {
     }
 }
 
-/// The attributes of the resource. Keys of authorities are write-only, so that they are in the cluster's state alone.
+/// The attributes of the resource `etcd_client_certificate`. CA keys are write-only, so that only the cluster's state
+/// has them.
 pub fn resource_attributes() -> Vec<Attribute> {
     CERTIFICATE.attributes_without(&[CERTIFICATE.client_ca_private_key().untyped()])
 }

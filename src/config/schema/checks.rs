@@ -41,14 +41,16 @@ pub(crate) fn check_port(value: &Value) -> Option<Diagnostic> {
     check_whole_number(value, 1..=65535, "Invalid port", text)
 }
 
-/// The value is not repeated: it may be a private key.
+/// Refuses a path attribute that holds a file's contents instead of a path. The message omits the value, which may be a
+/// private key.
 pub(crate) fn check_path(value: &Value) -> Option<Diagnostic> {
     let text =
         "The value is the contents of a file, but must be the path of the file. Remove `file(…)` from around the path.";
     input::resembles_file_contents(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
 }
 
-/// Checks the contents of a file with keys or certificates. An empty text is left to its reader, for which it may mean that nothing is set.
+/// Refuses the text of a key or certificate that is visibly damaged. An empty text passes, since to its reader it may
+/// mean that nothing is set.
 pub(crate) fn check_key_or_certificate(value: &Value) -> Option<Diagnostic> {
     let flaw = input::diagnose_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
     Some(Diagnostic::error(

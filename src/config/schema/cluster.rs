@@ -16,48 +16,60 @@ use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::{Value, from_value};
 
 attributes! {
-    /// `etcd_cluster`, or the `cluster` of another block.
+    /// The attributes of `etcd_cluster`, or the `cluster` argument of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterModel as CLUSTER {
-        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files, of the service and of the members.
+        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files, of the
+        /// service and of the members.
         pub name: String [required, requires_replace],
-        /// The servers of the cluster, by name: a map of `etcd_server` objects (or of objects with the same attributes). Maps of several modules can be
-        /// merged.
+        /// The servers of the cluster, by name: a map of `etcd_server` objects (or of objects with the same
+        /// attributes). Maps of several modules can be merged.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client CA.
+        /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client
+        /// CA.
         pub tls: Option<TlsModel>,
         /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random.
         pub token: Option<String> [optional_computed, use_state_for_unknown],
-        /// The domain of the members' host names, which only the cluster's own servers resolve. Default: `<name>.etcd.internal`.
+        /// The domain of the members' host names, which only the cluster's own servers resolve. Default:
+        /// `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
-        /// What the members advertise to clients that follow the member list, such as Patroni, Vault or `etcdctl --cluster`: `names`, `private_addresses` or
-        /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
-        /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
+        /// What the members advertise to clients that follow the member list, such as Patroni, Vault or
+        /// `etcdctl --cluster`: `names`, `private_addresses` or `public_addresses`. Public addresses need TLS, and a
+        /// server without one advertises its private address. A change causes a rolling restart. Default: `names`,
+        /// which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
         pub advertise_to_clients: Option<AdvertisedUrlKind> [optional_computed, check(check_advertise_to_clients)],
-        /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, but at least 100.
+        /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight
+        /// measured, but at least 100.
         pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
-        /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, but at least 1000.
+        /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight
+        /// measured, but at least 1000.
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
-        /// The networks in which the leader should be. A timer on each member moves the leadership back there while all members are healthy. The servers
-        /// need `ss`, and `etcdctl` next to etcd. A change restarts no member. Default: no timer, and any member may lead.
+        /// The networks in which the leader should be. A timer on each member moves the leadership back there while all
+        /// members are healthy. The servers need `ss`, and `etcdctl` next to etcd. A change restarts no member.
+        /// Default: no timer, and any member may lead.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
-        /// Whether a small service next to each member closes the member's silent connections to its peers, as after a NAT has forgotten them. Without it,
-        /// etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A change restarts no member. Default: true.
+        /// Whether a small service next to each member closes the member's silent connections to its peers, as after a
+        /// NAT has forgotten them. Without it, etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A
+        /// change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
-        /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`. Default: false.
+        /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`.
+        /// Default: false.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be switched off.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
-        /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the cluster is created.
+        /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the
+        /// cluster is created.
         pub restore: Option<RestoreModel>,
-        /// Makes a new cluster with the old name, CAs and endpoints, from the data of a `survivor` or from a `snapshot_file`. A survivor is refused while
-        /// the cluster may still have a quorum. See "Recover from quorum loss" and "Roll back to a snapshot" in the guide "Disaster recovery".
+        /// Makes a new cluster with the old name, CAs and endpoints, from the data of a `survivor` or from a
+        /// `snapshot_file`. A survivor is refused while the cluster may still have a quorum. See "Recover from quorum
+        /// loss" and "Roll back to a snapshot" in the guide "Disaster recovery".
         recovery: RecoveryModel,
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
         pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
-        /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster, and no retention deletes them. The
-        /// members of such a cluster compact their history and keep 8 hours, unless their `config` has a compaction option. Null for a cluster that was
-        /// restored, created by other means, or bootstrapped by an earlier provider version.
+        /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster,
+        /// and no retention deletes them. The members of such a cluster compact their history and keep 8 hours, unless
+        /// their `config` has a compaction option. Null for a cluster that was restored, created by other means, or
+        /// bootstrapped by an earlier provider version.
         pub founded_empty_at: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
@@ -65,29 +77,35 @@ attributes! {
         members: BTreeMap<String, MemberViewModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
-        /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every quorum includes one of its remaining
-        /// members. A shortened list is faster, but less available: in a partial partition, a client may reach the quorum only through an omitted member.
+        /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every
+        /// quorum includes one of its remaining members. A shortened list is faster, but less available: in a partial
+        /// partition, a client may reach the quorum only through an omitted member.
         near_endpoints: NearEndpoints [computed, use_state_for_unknown, verbatim],
         /// The losses of servers and networks that the cluster tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
         /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
         links: BTreeMap<String, Vec<String>> [computed],
-        /// The servers of the initial members, which bootstrap the cluster together. None for a cluster that was created by other means.
+        /// The servers of the initial members, which bootstrap the cluster together. None for a cluster that was
+        /// created by other means.
         pub founders: Option<Vec<String>> [computed, use_state_for_unknown],
-        /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a cluster that this provider created.
+        /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a
+        /// cluster that this provider created.
         pub adopted_from: Option<String> [computed, use_state_for_unknown],
-        /// The bootstrap state of the cluster. `prepared`: every server has its one-time bootstrap permit; the create ends in this state, before the
-        /// members start. `founded`: a refresh saw that a quorum had data, or may have had data on machines that are gone, and the cluster is never
-        /// bootstrapped again. `stranded`: there never was a quorum, and the next apply issues new permits.
+        /// The bootstrap state of the cluster. `prepared`: every server has its one-time bootstrap permit; the create
+        /// ends in this state, before the members start. `founded`: a refresh saw that a quorum had data, or may have
+        /// had data on machines that are gone, and the cluster is never bootstrapped again. `stranded`: there never was
+        /// a quorum, and the next apply issues new permits.
         founding: String [computed, use_state_for_unknown],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
         pub certificate_authorities: Option<ClusterCas> [computed, use_state_for_unknown, verbatim],
-        /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new CAs. `trusted`: all members trust both.
-        /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
+        /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new
+        /// CAs. `trusted`: all members trust both. `issuing`: the new CAs start to issue the certificates. `issued`:
+        /// the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
         pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
-        /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
+        /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them,
+        /// as `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for servers. Default: `1m`."),
@@ -96,30 +114,32 @@ attributes! {
         ]))],
     }
 
-    /// The attribute `tls`.
+    /// The cluster's attribute `tls`: its CAs, revoked certificates and certificate settings.
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct TlsModel as TLS {
         /// Whether peer and client connections use mTLS. Default: true.
         pub enabled: Option<bool>,
-        /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Set its private key in the provider (`certificate_authorities`) or
-        /// in the members (`peer_ca_private_key_wo`).
+        /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Set its private key in the
+        /// provider (`certificate_authorities`) or in the members (`peer_ca_private_key_wo`).
         pub peer_ca_certificate: Option<String>,
-        /// The certificate of your own client CA, in PEM. Set its private key in the provider (`certificate_authorities`) or in the members
-        /// (`client_ca_private_key_wo`).
+        /// The certificate of your own client CA, in PEM. Set its private key in the provider
+        /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`).
         pub client_ca_certificate: Option<String>,
-        /// Any string, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the guide "TLS".
+        /// Any string, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the
+        /// guide "TLS".
         pub ca_rotation: Option<String>,
-        /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change causes a rolling restart.
+        /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change
+        /// causes a rolling restart.
         pub revoked: Option<Vec<Option<String>>>,
-        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews them, so apply at least twice in
-        /// that time. A change restarts no member. Default: until their CA expires.
+        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews
+        /// them, so apply at least twice in that time. A change restarts no member. Default: until their CA expires.
         pub certificate_lifetime: Option<String> [check(|value| MEMBER_CERT_LIFETIME_RANGE.check(value, "Invalid certificate_lifetime"))],
-        /// Additional DNS names and IP addresses in the certificates that members present to clients, such as those of a load balancer. A change restarts
-        /// no member.
+        /// Additional DNS names and IP addresses in the certificates that members present to clients, such as those of
+        /// a load balancer. A change restarts no member.
         pub extra_names: Option<Vec<Option<String>>> [check(check_extra_names)],
     }
 
-    /// The attribute `certificate_authorities`.
+    /// The cluster's attribute `certificate_authorities`: the peer CA and the client CA.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterCas as AUTHORITIES {
         /// The peer CA, for connections between members. It signs nothing else.
@@ -128,7 +148,8 @@ attributes! {
         pub client: CaModel [computed],
     }
 
-    /// One certificate authority: the one that issues, and those that are trusted while another takes its place.
+    /// One of a cluster's two CAs: the certificate and key that issue, and the certificates that are trusted during a
+    /// rotation.
     #[derive(Clone, Default, Serialize, Deserialize)]
     #[serde(default)]
     pub struct CaModel as AUTHORITY {
@@ -136,7 +157,8 @@ attributes! {
         pub certificate: String [computed],
         /// The private key of the CA, in PEM.
         pub private_key: Option<String> [computed, sensitive],
-        /// The CA certificates that members and clients have to trust, in PEM. During a rotation these are the old CA and the new CA.
+        /// The CA certificates that members and clients have to trust, in PEM. During a rotation these are the old CA
+        /// and the new CA.
         pub trusted: Option<String> [computed],
         /// The certificate of the new CA during a rotation.
         pub next_certificate: Option<String> [computed],
@@ -144,10 +166,11 @@ attributes! {
         pub next_private_key: Option<String> [computed, sensitive],
     }
 
-    /// The attribute `preflight`.
+    /// The cluster's attribute `preflight`: which checks run on new servers.
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct PreflightModel as PREFLIGHT {
-        /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default: `/var/lib/etcd/<cluster>`.
+        /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default:
+        /// `/var/lib/etcd/<cluster>`.
         pub data_dir: Option<String> [check(checks::check_path)],
     } + {
         /// By the names of the checks.
@@ -155,18 +178,20 @@ attributes! {
         pub(crate) switches: BTreeMap<String, Option<bool>>,
     }
 
-    /// The attribute `restore`.
+    /// The cluster's attribute `restore`: the snapshot to bootstrap from.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoreModel {
-        /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`.
+        /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is
+        /// encrypted, the provider needs `age_identity`.
         pub snapshot_file: String [required, check(checks::check_path)],
-        /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that watch the cluster notice the
-        /// rollback. Kubernetes needs that. Use a number above the count of lost revisions, such as `1000000000`, and `1000000000000000` at most. Needs
-        /// etcd 3.6, or a later release of 3.5. `0` keeps the snapshot's revision. Default: `0`, with a warning.
+        /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
+        /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
+        /// revisions, such as `1000000000`, and `1000000000000000` at most. Needs etcd 3.6, or a later release of 3.5.
+        /// `0` keeps the snapshot's revision. Default: `0`, with a warning.
         pub bump_revision: Option<u64> [check(check_bump_revision)],
     }
 
-    /// The attribute `restored`.
+    /// The cluster's attribute `restored`: the snapshot that it was restored from.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoredSnapshot as RESTORED {
         /// The SHA-256 of the snapshot file, in hexadecimal.
@@ -177,36 +202,41 @@ attributes! {
         size: i64 [computed],
     }
 
-    /// The attribute `recovery`.
+    /// The cluster's attribute `recovery`: a request to recover from a survivor, or to roll back to a snapshot.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RecoveryModel as RECOVERY {
-        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`. Set this or `snapshot_file`.
+        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`. Set this
+        /// or `snapshot_file`.
         pub survivor: Option<String>,
-        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be known in the plan. A rollback ends
-        /// the cluster even if it is healthy, and runs only while the state has the token that `accept_data_loss` names.
+        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be
+        /// known in the plan. A rollback ends the cluster even if it is healthy, and runs only while the state has the
+        /// token that `accept_data_loss` names.
         pub snapshot_file: Option<String> [check(checks::check_path)],
         /// The servers that are permanently lost. They must no longer be in `servers`. Default: none.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
-        /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
-        /// <lost> had`, or `Roll back <cluster> to the snapshot, and lose all later writes of the cluster with the token <token>`.
+        /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and
+        /// lose the writes that only <lost> had`, or `Roll back <cluster> to the snapshot, and lose all later writes of
+        /// the cluster with the token <token>`.
         pub accept_data_loss: String [required],
     }
 
-    /// The attribute `endpoints`.
+    /// The cluster's attribute `endpoints`: the client URLs of its members, and lines for the clients' hosts files.
     pub struct Endpoints as ENDPOINTS {
-        /// The URLs for a client outside the cluster's networks. They are the URLs of the servers that have a public address and accept connections.
+        /// The URLs for a client outside the cluster's networks. They are the URLs of the servers that have a public
+        /// address and accept connections.
         public: Vec<String> [computed],
-        /// The URLs for a client inside each network, by network: private addresses for the servers of that network, and public addresses for all other
-        /// servers.
+        /// The URLs for a client inside each network, by network: private addresses for the servers of that network,
+        /// and public addresses for all other servers.
         by_network: BTreeMap<String, Vec<String>> [computed],
-        /// Lines for `/etc/hosts` of a client outside the cluster's networks. With these lines, `etcdctl --cluster` and clients that follow the member list
-        /// reach the members by name. A server whose public address is a DNS name has no line.
+        /// Lines for `/etc/hosts` of a client outside the cluster's networks. With these lines, `etcdctl --cluster` and
+        /// clients that follow the member list reach the members by name. A server whose public address is a DNS name
+        /// has no line.
         hosts: String [computed],
         /// Lines for `/etc/hosts` of a client inside each network, by network.
         hosts_by_network: BTreeMap<String, String> [computed],
     }
 
-    /// The attribute `near_endpoints`.
+    /// The cluster's attribute `near_endpoints`: the client URLs of the members in `leader_networks`.
     pub struct NearEndpoints as NEAR_ENDPOINTS {
         /// The URLs for a client outside the cluster's networks.
         public: Vec<String> [computed],
@@ -214,13 +244,14 @@ attributes! {
         by_network: BTreeMap<String, Vec<String>> [computed],
     }
 
-    /// An element of `members`.
+    /// An element of the cluster's `members`: a member's URLs, and the addresses that its server uses for its peers.
     pub struct MemberViewModel as VIEW {
         /// The peer URL of the server's member, which is the same on every server.
         peer_url: String [computed],
         /// The client URL of the server's member.
         client_url: String [computed],
-        /// The address that this server uses for each server, as written in its /etc/hosts, such as `a1 10.0.0.11, b1 203.0.113.21`.
+        /// The address that this server uses for each server, as written in its /etc/hosts, such as
+        /// `a1 10.0.0.11, b1 203.0.113.21`.
         peers: String [computed],
         /// The address that this server uses for each server, as a map by server name.
         addresses: BTreeMap<String, String> [computed],
@@ -228,7 +259,7 @@ attributes! {
         initial_cluster: String [computed],
     }
 
-    /// The attribute `failure_domains`.
+    /// The cluster's attribute `failure_domains`: which losses of servers and networks it survives.
     pub struct FailureDomains as FAILURE_DOMAINS {
         /// The number of voting members.
         voters: i64 [computed],
@@ -242,18 +273,19 @@ attributes! {
         critical_networks: Vec<String> [computed],
     }
 
-    /// The attribute `measured`.
+    /// The cluster's attribute `measured`: the network measurements of the preflight.
     #[derive(Clone, Debug, Deserialize)]
     pub struct NetworkMeasurements as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
-        /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that long while its member leads.
+        /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that
+        /// long while its member leads.
         pub majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, one entry for each direction.
         links: Vec<MeasuredPair> [computed],
     }
 
-    /// An element of `measured.links`.
+    /// An element of `measured.links`: the measurements of the connection from one server to another.
     pub struct MeasuredPair as MEASURED_PAIR {
         /// The server that opened the connection.
         from: String [computed],
@@ -270,7 +302,7 @@ attributes! {
     }
 }
 
-/// Each check declares its own switch.
+/// The nested attributes of `preflight`, with one boolean switch for each preflight check.
 fn preflight_attributes() -> Vec<Attribute> {
     let switches = CHECKS
         .iter()
@@ -309,7 +341,7 @@ fn check_bump_revision(value: &Value) -> Option<Diagnostic> {
     checks::check_whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", text)
 }
 
-/// The attributes that every block takes from a cluster, and further ones.
+/// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by `further`.
 pub fn common_inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
     let name = CLUSTER.name().as_optional_input().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]
@@ -318,7 +350,8 @@ pub fn common_inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attrib
         .collect()
 }
 
-/// What a block needs to choose a leader. It takes no `measured.links`, which grow with the square of the number of servers.
+/// The cluster attributes that a block needs to choose a leader. They omit `measured.links`, which grows with the
+/// square of the number of servers.
 pub fn leader_choice_inputs() -> Vec<Attribute> {
     let networks = CLUSTER
         .leader_networks()
@@ -332,7 +365,8 @@ pub fn leader_choice_inputs() -> Vec<Attribute> {
     ]
 }
 
-/// The `cluster` of a block that only looks at it, with these attributes of each authority.
+/// The nested attributes of the `cluster` argument of a block that only reads the cluster, with the given attributes
+/// for each CA.
 pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
     let peer = AUTHORITIES
         .peer()
@@ -353,7 +387,8 @@ pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
     ])
 }
 
-/// The same with certificates. Keys would get into the block's state.
+/// The nested attributes of a `cluster` argument with the CAs' certificates but not their keys, which would get into
+/// the block's state.
 pub fn inputs_without_ca_keys() -> Vec<Attribute> {
     let trusted = "The CA certificates that members and clients must trust, in PEM.";
     inputs_with_ca_attributes(vec![
@@ -362,7 +397,8 @@ pub fn inputs_without_ca_keys() -> Vec<Attribute> {
     ])
 }
 
-/// The same for a block that also reaches members before they are adopted.
+/// [`inputs_without_ca_keys`] plus `adopted_from` and `restored`, for a block that also reaches members before they are
+/// adopted.
 pub fn inputs_for_client_blocks() -> Vec<Attribute> {
     let mut all = inputs_without_ca_keys();
     all.push(

@@ -1,4 +1,4 @@
-//! The password for a `url` from which servers fetch a program. It is write-only, since plans and states show `url`.
+//! The password for a `url` from which servers download a binary. It is write-only, since plans and states show `url`.
 
 use std::fmt::Write as _;
 
@@ -9,10 +9,11 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// The part that `binary` of a member and `install` of a k3s server have in common.
+    /// The download attributes that a member's `binary` and a k3s server's `install` have in common.
     pub struct DownloadModel as DOWNLOAD {
         url: String,
-        // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each member.
+        // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each
+        // member.
         /// The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.
         url_password_wo: String [write_only],
     }
@@ -20,7 +21,8 @@ attributes! {
 
 const URL_PASSWORD_FIELD: Field<String> = DOWNLOAD.url_password_wo();
 
-/// Refuses a password in `url`, and one that no user has. `source` has both attributes.
+/// Refuses a `url` that contains a password, and a `url_password_wo` whose `url` has no user name. `source` has both
+/// attributes.
 pub fn validate(source: &Value, at: &Path) -> Diagnostics {
     let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(URL_PASSWORD_FIELD)) else {
         return Diagnostics::new();
@@ -41,7 +43,7 @@ pub fn validate(source: &Value, at: &Path) -> Diagnostics {
         .into()
 }
 
-/// Puts the password of `source` into the address that the server fetches from.
+/// Inserts the `url_password_wo` of `source`, percent-encoded, into the URL that the server downloads from.
 pub fn insert_into_url(url: &mut Option<String>, source: &Value) {
     if let (Some(address), Some(password)) = (url.as_mut(), source.known(URL_PASSWORD_FIELD))
         && let Some((name, rest)) = split_url_user(address)
@@ -60,7 +62,7 @@ pub fn insert_into_url(url: &mut Option<String>, source: &Value) {
     }
 }
 
-/// The user in an address, and what follows the `@`.
+/// Splits a URL into its user and what follows the `@`. `None` if it has no user.
 fn split_url_user(url: &str) -> Option<(&str, &str)> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;

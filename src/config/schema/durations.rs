@@ -1,5 +1,5 @@
-//! Durations in configurations, and how long each may be. A shorter one makes no sense there, and a longer one would be beyond what clocks and
-//! calendars can count.
+//! Durations in configurations, and the range that each may have. A shorter one makes no sense there, and a longer one
+//! would overflow clocks and calendars.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// How long something may be.
+/// The allowed range of a duration attribute. Each bound is given as text for messages and in seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct DurationRange {
     min: (&'static str, u64),
@@ -19,51 +19,52 @@ pub struct DurationRange {
 const SECONDS_PER_HOUR: u64 = 3600;
 const SECONDS_PER_DAY: u64 = 24 * SECONDS_PER_HOUR;
 
-/// How long an operation or an answer may take.
+/// The allowed range of the timeout of an operation or a response.
 pub const TIMEOUT_RANGE: DurationRange = DurationRange {
     min: ("1s", 1),
     max: ("7d", 7 * SECONDS_PER_DAY),
     example: "90s",
 };
-/// How long one attempt to connect may take.
+/// The allowed range of the timeout of one SSH connection attempt.
 pub const CONNECT_TIMEOUT_RANGE: DurationRange = DurationRange {
     min: ("1s", 1),
     max: ("1h", SECONDS_PER_HOUR),
     example: "15s",
 };
-/// How often a sign of life is sent. SSH counts it in seconds, and a connection is given up after three.
-/// libssh2 makes two seconds of one.
+/// The allowed range of the SSH keep-alive interval. SSH counts it in seconds, and gives up a connection after three
+/// intervals. libssh2 raises one second to two.
 pub const KEEP_ALIVE_RANGE: DurationRange = DurationRange {
     min: ("2s", 2),
     max: ("1h", SECONDS_PER_HOUR),
     example: "15s",
 };
-/// How long a client's certificate is good for: no longer than the authorities that the provider makes.
+/// The allowed range of a client certificate's lifetime: at most that of the CAs that the provider creates.
 pub const CLIENT_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
     min: ("1m", 60),
     max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "720h",
 };
-/// How long before its end a client's certificate is renewed.
+/// The allowed range of how long before its expiry a client certificate is renewed.
 pub const CLIENT_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
     min: ("0s", 0),
     max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "240h",
 };
-/// How long a member's certificates are valid, if not as long as their authority.
+/// The allowed range of `tls.certificate_lifetime`. Without that attribute, a member's certificates last as long as
+/// their CA.
 pub const MEMBER_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
     min: ("1h", SECONDS_PER_HOUR),
     max: ("3650d", 3650 * SECONDS_PER_DAY),
     example: "365d",
 };
 
-/// How long before its end a member's certificate is renewed.
+/// The allowed range of how long before its expiry a member's certificate is renewed.
 pub const MEMBER_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
     min: ("0s", 0),
     max: ("182d", 182 * SECONDS_PER_DAY),
     example: "720h",
 };
-/// How long a snapshot stays. "1m" is a minute and not a month, so it is refused.
+/// The allowed range of a snapshot's `max_age`. "1m" is a minute and not a month, so it is refused.
 pub const SNAPSHOT_MAX_AGE_RANGE: DurationRange = DurationRange {
     min: ("1h", SECONDS_PER_HOUR),
     max: ("3650d", 3650 * SECONDS_PER_DAY),
@@ -71,10 +72,11 @@ pub const SNAPSHOT_MAX_AGE_RANGE: DurationRange = DurationRange {
 };
 
 impl DurationRange {
-    /// The duration of a text.
+    /// Parses a duration and checks that it is in this range.
     ///
     /// # Errors
-    /// Why it is none that may be here.
+    ///
+    /// A message for the user if the text is not a duration, or is too short or too long.
     pub fn parse(&self, text: &str) -> Result<Duration, String> {
         let parsed = humantime::parse_duration(text).map_err(|error| {
             let example = self.example;
@@ -90,15 +92,16 @@ impl DurationRange {
         }
     }
 
-    /// As [`Self::parse`], with the error on an attribute.
+    /// Parses a duration in this range, and reports an error as a diagnostic on the attribute `at`.
     ///
     /// # Errors
+    ///
     /// As [`Self::parse`].
     pub fn parse_attribute(&self, text: &str, summary: &str, at: Path) -> Result<Duration, Diagnostic> {
         self.parse(text).map_err(|why| Diagnostic::error(summary, why).at(at))
     }
 
-    /// As [`Self::parse`], for the `check` of an attribute.
+    /// The validator of a duration attribute: an error if `value` is a string, but not a duration in this range.
     pub fn check(&self, value: &Value, summary: &str) -> Option<Diagnostic> {
         Some(Diagnostic::error(summary, self.parse(value.as_str()?).err()?))
     }

@@ -15,68 +15,81 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-/// The pool unless the configuration has one.
+/// The default of `pool`, the range of the members' virtual addresses.
 pub const DEFAULT_ADDRESS_POOL: &str = "100.64.77.0/24";
 
 attributes! {
-    /// `etcd_k3s_cluster`, or the `cluster` of another block.
+    /// The attributes of `etcd_k3s_cluster`, or the `cluster` argument of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct K3sClusterModel as K3S_CLUSTER {
-        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files and services on the servers.
+        /// The name of the cluster: lowercase letters, digits and hyphens. It is part of the names of files and
+        /// services on the servers.
         pub name: String [required, requires_replace],
-        /// The servers of the cluster, by name: a map of `etcd_server` objects. Only IPv4 addresses are translated, and the ports are etcd's defaults.
+        /// The servers of the cluster, by name: a map of `etcd_server` objects. Only IPv4 addresses are translated, and
+        /// the ports are etcd's defaults.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// An external etcd for k3s, such as a cluster of `etcd_member`s. With it, k3s runs no embedded etcd, no member address is translated, and all
-        /// servers are equal. The ports, files and members of that etcd can change later, but a switch to a different etcd is refused.
+        /// An external etcd for k3s, such as a cluster of `etcd_member`s. With it, k3s runs no embedded etcd, no member
+        /// address is translated, and all servers are equal. The ports, files and members of that etcd can change
+        /// later, but a switch to a different etcd is refused.
         pub datastore: Option<Datastore>,
-        /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks may use this range. Default:
-        /// `100.64.77.0/24`.
+        /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks
+        /// may use this range. Default: `100.64.77.0/24`.
         pool: String [default(DEFAULT_ADDRESS_POOL)],
-        /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate` first.
+        /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
+        /// first.
         token: String [optional_computed, use_state_for_unknown, sensitive],
-        /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set `token_wo` of every `etcd_k3s_server` too.
+        /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set
+        /// `token_wo` of every `etcd_k3s_server` too.
         token_wo: String [write_only, sensitive],
-        /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with `agent_join_token` of an
-        /// `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes a rolling restart.
+        /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with
+        /// `agent_join_token` of an `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes
+        /// a rolling restart.
         agent_token: String [sensitive, check(check_agent_token)],
-        /// A random ID of the current `check_agent_token`, by which plans show a change of that secret. Null without an `check_agent_token`.
+        /// A random ID of the current `check_agent_token`, by which plans show a change of that secret. Null without an
+        /// `check_agent_token`.
         pub agent_token_id: Option<String> [computed],
-        /// Whether agents are in different networks than the servers, now or later. If `true`, the servers advertise their public addresses and pods use
-        /// WireGuard, as if the servers were in several networks. A change restarts the servers if they are all in one network.
+        /// Whether agents are in different networks than the servers, now or later. If `true`, the servers advertise
+        /// their public addresses and pods use WireGuard, as if the servers were in several networks. A change restarts
+        /// the servers if they are all in one network.
         pub remote_agents: Option<bool>,
-        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. Null for a cluster that was created
-        /// by a release without this attribute, since its agents would stay on the other interface.
+        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. Null
+        /// for a cluster that was created by a release without this attribute, since its agents would stay on the other
+        /// interface.
         pub private_flannel: Option<bool> [computed],
-        /// The ports at which a server translates the public addresses of its own network to private addresses. This is for routers without hairpin NAT.
-        /// Default: `[6443]`; RKE2 also needs 9345.
+        /// The ports at which a server translates the public addresses of its own network to private addresses. This is
+        /// for routers without hairpin NAT. Default: `[6443]`; RKE2 also needs 9345.
         join_ports: Vec<u16>,
         /// The service that starts after the addresses are set at boot. Default: `k3s.service`.
         pub service: Option<String> [default("k3s.service")],
         /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
-        /// Whether a small service on each server closes the silent connections of the embedded etcd to its peers, as after a NAT has forgotten them.
-        /// Without it, etcd needs minutes to reconnect. The servers need `ss`. A change restarts no server. Default: true.
+        /// Whether a small service on each server closes the silent connections of the embedded etcd to its peers, as
+        /// after a NAT has forgotten them. Without it, etcd needs minutes to reconnect. The servers need `ss`. A change
+        /// restarts no server. Default: true.
         pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state_for_unknown],
         deletion_protection: bool [with_schema_of(CLUSTER.deletion_protection().attribute())],
-        /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and a new machine with
-        /// a different private address gets a new one. None with a `datastore`.
+        /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and
+        /// a new machine with a different private address gets a new one. None with a `datastore`.
         addresses: BTreeMap<String, String> [computed],
-        /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is empty if no rules are active, or if
-        /// the server's links or its service for silent connections need an apply. With a `datastore`, it is `unavailable` for a server without nftables.
+        /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is
+        /// empty if no rules are active, or if the server's links or its service for silent connections need an apply.
+        /// With a `datastore`, it is `unavailable` for a server without nftables.
         rules: BTreeMap<String, String> [computed],
         links: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
-        /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none.
+        /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only`
+        /// has none.
         urls: BTreeMap<String, String> [computed],
-        /// The bootstrap state of the cluster. `prepared`: one server has the one-time bootstrap permit; the create ends in this state, before k3s starts.
-        /// `founded`: a refresh saw that a server had data, or may have had data on a machine that is gone, and the cluster is never bootstrapped again.
-        /// `stranded`: no server ever had data, and the next apply issues a new permit.
+        /// The bootstrap state of the cluster. `prepared`: one server has the one-time bootstrap permit; the create
+        /// ends in this state, before k3s starts. `founded`: a refresh saw that a server had data, or may have had data
+        /// on a machine that is gone, and the cluster is never bootstrapped again. `stranded`: no server ever had data,
+        /// and the next apply issues a new permit.
         founding: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(CLUSTER.timeouts().attribute())],
     }
 
-    /// The attribute `datastore`.
+    /// The k3s cluster's attribute `datastore`: an external etcd that k3s uses instead of its embedded one.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct Datastore as DATASTORE {
         /// The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.
@@ -89,26 +102,27 @@ attributes! {
         pub key_file: Option<String> [check(checks::check_path)],
     }
 
-    /// `etcd_k3s_server`.
+    /// The attributes of `etcd_k3s_server`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct K3sServerModel as K3S_SERVER {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         pub cluster: K3sClusterModel [required, nested(cluster_inputs())],
         /// The server that k3s runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
-        /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
-        /// rolling restart, with the leader last.
+        /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with
+        /// `sha256`. A different binary causes a rolling restart, with the leader last.
         pub install: Option<InstallModel>,
-        /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that release. With `install`, a binary
-        /// of a different version is refused.
+        /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that
+        /// release. With `install`, a binary of a different version is refused.
         pub version: Option<String>,
-        /// Options of `k3s server` by their names, without dashes in front, such as `{ "disable" = jsonencode(["traefik"]) }`. Lists are written
-        /// with `jsonencode`.
+        /// Options of `k3s server` by their names, without dashes in front, such as
+        /// `{ "disable" = jsonencode(["traefik"]) }`. Lists are written with `jsonencode`.
         pub config: Option<BTreeMap<String, String>>,
         /// Any values. A change causes a rolling restart, for example to have k3s read a file of yours again.
         restart_triggers: BTreeMap<String, String>,
-        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and the credentials of k3s, and leaves
-        /// local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with the local volumes, and `/var/lib/kubelet`.
+        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and
+        /// the credentials of k3s, and leaves local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with
+        /// the local volumes, and `/var/lib/kubelet`.
         pub on_destroy: Option<String> [default("keep_data"), check(check_on_destroy)],
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive],
@@ -116,30 +130,35 @@ attributes! {
         id: String [computed, use_state_for_unknown],
         /// The path of the k3s binary on the server.
         pub binary: Option<String> [computed, verbatim],
-        /// The SHA-256 of the k3s binary that the last apply left on the server. If the binary is replaced by other means, a plan warns, and the next apply
-        /// restarts k3s. Except with `host_path`, that apply first reinstalls the configured binary.
+        /// The SHA-256 of the k3s binary that the last apply left on the server. If the binary is replaced by other
+        /// means, a plan warns, and the next apply restarts k3s. Except with `host_path`, that apply first reinstalls
+        /// the configured binary.
         pub binary_sha256: Option<String> [computed],
         /// The options of k3s, as they are on the server. The token is in a separate file.
         configuration: String [computed, verbatim],
         /// The address of this server's etcd member. Null with a `datastore`.
         member_address: String [computed, use_state_for_unknown],
-        /// The URL of the Kubernetes API server for `kubectl` and for agents of other networks. It has the public address, if the server has one.
+        /// The URL of the Kubernetes API server for `kubectl` and for agents of other networks. It has the public
+        /// address, if the server has one.
         url: String [computed],
         /// The URL of the Kubernetes API server for agents in the same network. It has the private address.
         private_url: String [computed],
-        /// The state of the k3s service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was started with a different binary, token,
-        /// CA or options, or its certificates expire within 60 days. `learner`: its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means. `expired`:
-        /// certificates of its etcd member have expired. `copied`: it has the data of a different server. `taken-over`: a different Terraform resource owns
-        /// it.
+        /// The state of the k3s service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was
+        /// started with a different binary, token, CA or options, or its certificates expire within 60 days. `learner`:
+        /// its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means.
+        /// `expired`: certificates of its etcd member have expired. `copied`: it has the data of a different server.
+        /// `taken-over`: a different Terraform resource owns it.
         service: String [computed],
         /// The version of k3s that is running.
         running_version: String [computed],
         /// The kubeconfig with which `kubectl` reaches the cluster as its administrator, through this server.
         kubeconfig: String [computed, use_state_for_unknown, sensitive],
-        /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read the CA keys and all secrets, and
-        /// so control the whole cluster. Give agents `agent_join_token` instead. Null with `token_wo`.
+        /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read
+        /// the CA keys and all secrets, and so control the whole cluster. Give agents `agent_join_token` instead. Null
+        /// with `token_wo`.
         join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
-        /// The cluster's `check_agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent only. Null without an `check_agent_token`.
+        /// The cluster's `check_agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent
+        /// only. Null without an `check_agent_token`.
         agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m`."),
@@ -148,7 +167,7 @@ attributes! {
         ]))],
     }
 
-    /// The attribute `install`.
+    /// A k3s server's attribute `install`: where its k3s binary comes from.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
     pub struct InstallModel as INSTALL {
         /// The path of a `k3s` binary that is already on the server. The binary must be writable only by root.
@@ -158,7 +177,8 @@ attributes! {
         /// The URL from which the server downloads the `k3s` binary.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
-        /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is refused.
+        /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is
+        /// refused.
         pub sha256: Option<String> [check(check_sha256)],
     }
 }
@@ -197,7 +217,8 @@ fn cluster_inputs() -> Vec<Attribute> {
     ]
 }
 
-/// k3s reads a text with colons or a dot as another kind of token, and trims white space.
+/// Refuses an agent token that is short or not plain: k3s reads a text with colons or a dot as another kind of token,
+/// and trims white space.
 fn check_agent_token(value: &Value) -> Option<Diagnostic> {
     let token = value.as_str()?;
     let is_plain = token

@@ -16,17 +16,16 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::{Value, from_value};
 
-/// How many snapshots stay on a server by default.
+/// How many scheduled snapshots a server keeps by default.
 pub const DEFAULT_SNAPSHOTS_KEPT: u32 = 24;
-/// The default region of a bucket.
 pub const DEFAULT_S3_REGION: &str = "us-east-1";
-/// The default folder in a bucket.
+/// The default directory (key prefix) for snapshots in a bucket.
 pub const DEFAULT_BUCKET_DIRECTORY: &str = "etcd";
-/// As kubeadm and k3s have it.
+/// The default port of the metrics listener, which kubeadm and k3s use too.
 const DEFAULT_METRICS_PORT: i64 = 2381;
 
 attributes! {
-    /// `etcd_member`.
+    /// The attributes of `etcd_member`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct MemberModel as MEMBER {
         /// The cluster of the member: `etcd_cluster.<name>`.
@@ -35,32 +34,35 @@ attributes! {
         pub server: String [required, requires_replace],
         /// The version of etcd, such as `3.6.5`.
         pub version: String [required],
-        /// Whether setting an older minor `version` may downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to 3.6. Rolling back an upgrade that has
-        /// not reached all members needs no downgrade. Default: false.
+        /// Whether setting an older minor `version` may downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to
+        /// 3.6. Rolling back an upgrade that has not reached all members needs no downgrade. Default: false.
         pub allow_downgrade: Option<bool>,
-        /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads itself. The provider contains the
-        /// checksums of known releases.
+        /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads
+        /// itself. The provider contains the checksums of known releases.
         pub binary: Option<BinaryModel>,
-        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted, the default is usually
-        /// `/var/lib/etcd-members/<cluster>`, outside of the old installation.
+        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted,
+        /// the default is usually `/var/lib/etcd-members/<cluster>`, outside of the old installation.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_path)],
-        /// Additional etcd options by the names of their flags, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592" }`.
+        /// Additional etcd options by the names of their flags, without leading dashes, such as
+        /// `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
-        /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory. `delete_data` deletes the data directory and
-        /// the `snapshots` on the server.
+        /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory.
+        /// `delete_data` deletes the data directory and the `snapshots` on the server.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
-        /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as `720h`, from `0s` to `182d`. It is
-        /// capped at half of `tls.certificate_lifetime`. Default: `60d`.
+        /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as
+        /// `720h`, from `0s` to `182d`. It is capped at half of `tls.certificate_lifetime`. Default: `60d`.
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
-        /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how often Linux retransmits unacknowledged data before it closes a
-        /// connection. With `5`, a connection that stops responding is closed after about 15 seconds instead of 15 minutes, and the member then reconnects.
-        /// The setting applies to all connections of the server, and is only needed where the cluster's `close_silent_connections` can't work. Default: unchanged.
+        /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how often Linux retransmits
+        /// unacknowledged data before it closes a connection. With `5`, a connection that stops responding is closed
+        /// after about 15 seconds instead of 15 minutes, and the member then reconnects. The setting applies to all
+        /// connections of the server, and is only needed where the cluster's `close_silent_connections` can't work.
+        /// Default: unchanged.
         pub tcp_retries2: Option<i64> [check(check_tcp_retries2)],
-        /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the machine that runs Terraform. Default:
-        /// none.
+        /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the
+        /// machine that runs Terraform. Default: none.
         pub snapshots: Option<ScheduledSnapshotsModel>,
-        /// A separate listener that serves `/metrics` and `/health` without TLS and without a login. A change restarts the member. Default: they are served
-        /// only on the client port.
+        /// A separate listener that serves `/metrics` and `/health` without TLS and without a login. A change restarts
+        /// the member. Default: they are served only on the client port.
         pub metrics: Option<MetricsModel>,
         /// The member as an entry of Prometheus' `static_configs` or `file_sd_configs`. Null without `metrics`.
         scrape_target: ScrapeTarget [computed],
@@ -82,25 +84,29 @@ attributes! {
         initial_cluster: String [computed, use_state_for_unknown],
         /// The member's configuration file, as it is on the server.
         pub configuration: Option<String> [computed, use_state_for_unknown, verbatim],
-        /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop. `silent`: etcd runs but does not
-        /// respond, though the other members have a quorum. `learner`: the member runs but does not vote yet.
+        /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop.
+        /// `silent`: etcd runs but does not respond, though the other members have a quorum. `learner`: the member runs
+        /// but does not vote yet.
         service: String [computed, use_state_for_unknown],
         /// The version of etcd that is running.
         pub running_version: Option<String> [computed, use_state_for_unknown],
-        /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in `drift`.
+        /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in
+        /// `drift`.
         pub binary_sha256: Option<String> [computed, use_state_for_unknown],
-        /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows are not listed. Each value begins with
-        /// a code. Empty if there is no drift. The next apply repairs the drift.
+        /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows
+        /// are not listed. Each value begins with a code. Empty if there is no drift. The next apply repairs the drift.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339. Null without TLS.
         certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().untyped()]))],
-        /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
+        /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null
+        /// without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
-        /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates that were since replaced are included.
+        /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates
+        /// that were since replaced are included.
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
-        /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`, `restarts:` with the reasons,
-        /// `starts` or `joins again`. The value begins with a count of the changes. If it is unknown in a plan, the member may restart. Null until the
-        /// first change.
+        /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`,
+        /// `restarts:` with the reasons, `starts` or `joins again`. The value begins with a count of the changes. If it
+        /// is unknown in a plan, the member may restart. Null until the first change.
         last_change: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m`."),
@@ -109,7 +115,7 @@ attributes! {
         ]))],
     }
 
-    /// One fact about each certificate of a member.
+    /// One value, such as the expiry or the serial number, for each certificate of a member.
     pub struct PerCertificateValues as CERTIFICATES {
         /// The value for the certificate that the member presents on incoming peer connections.
         peer: String [computed],
@@ -121,31 +127,34 @@ attributes! {
         operator: String [computed],
     }
 
-    /// The attribute `binary`.
+    /// A member's attribute `binary`: where its etcd binaries come from.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinaryModel as BINARY {
-        /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be writable only by root.
+        /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be
+        /// writable only by root.
         pub host_path: Option<String> [check(checks::check_path)],
-        /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
+        /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to
+        /// the server.
         pub upload: Option<String> [check(checks::check_path)],
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
-        /// The SHA-256 of the archive or, with `upload` and `host_path`, of the `etcd` binary, in hexadecimal. Required with `url` for versions whose
-        /// checksum the provider does not contain.
+        /// The SHA-256 of the archive or, with `upload` and `host_path`, of the `etcd` binary, in hexadecimal. Required
+        /// with `url` for versions whose checksum the provider does not contain.
         pub sha256: Option<String>,
     }
 
-    /// The attribute `metrics`.
+    /// A member's attribute `metrics`: a separate listener for `/metrics` and `/health`.
     #[derive(Clone, Copy, Debug, Deserialize)]
     pub struct MetricsModel as METRICS {
-        /// Where the metrics are served: `loopback` (the default) for a collector on the server itself, or `private` for the server's private address.
+        /// Where the metrics are served: `loopback` (the default) for a collector on the server itself, or `private`
+        /// for the server's private address.
         pub listen: MetricsListenAddress [default("loopback"), check(check_metrics_listen)],
         /// The TCP port for the metrics, 1024 or higher. Default: 2381.
         pub port: u16 [default(DEFAULT_METRICS_PORT), check(check_metrics_port)],
     }
 
-    /// The attribute `scrape_target`.
+    /// A member's attribute `scrape_target`: its entry for Prometheus.
     pub struct ScrapeTarget as SCRAPE_TARGET {
         /// The address and port of `metrics`.
         targets: Vec<String> [computed],
@@ -153,48 +162,55 @@ attributes! {
         labels: BTreeMap<String, String> [computed],
     }
 
-    /// The attribute `snapshots`.
+    /// A member's attribute `snapshots`: the snapshots that its server takes on a schedule.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct ScheduledSnapshotsModel as SCHEDULED {
-        /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times are in the server's time zone,
-        /// unless the expression ends with a time zone. Each snapshot starts after a random delay of up to a minute, so that the members don't all take
-        /// theirs at once.
+        /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times
+        /// are in the server's time zone, unless the expression ends with a time zone. Each snapshot starts after a
+        /// random delay of up to a minute, so that the members don't all take theirs at once.
         pub schedule: String [required, check(check_schedule)],
-        /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default: 24.
+        /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default:
+        /// 24.
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
-        /// The directory for the snapshots on the server, which only root can access. Default: `/var/lib/etcd-snapshots/<cluster>`.
+        /// The directory for the snapshots on the server, which only root can access. Default:
+        /// `/var/lib/etcd-snapshots/<cluster>`.
         pub directory: Option<String> [optional_computed, check(checks::check_path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<BucketModel>,
     }
 
-    /// The attribute `snapshots.s3`.
+    /// A member's attribute `snapshots.s3`: the bucket that its server copies scheduled snapshots to.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct BucketModel as BUCKET {
-        /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Without the bucket's name.
+        /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Without the bucket's
+        /// name.
         pub endpoint: String [required, check(|value| check_bucket_setting(value, BucketSetting::Endpoint))],
         /// The name of the bucket, which must exist.
         pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSetting::BucketName))],
         /// The region of the S3 store. Default: `us-east-1`.
         pub region: Option<String> [default(DEFAULT_S3_REGION), check(|value| check_bucket_setting(value, BucketSetting::Region))],
-        /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default: `etcd`.
+        /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default:
+        /// `etcd`.
         pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSetting::Directory))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
         pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSetting::AccessKey))],
-        /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers only root can read it.
+        /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers
+        /// only root can read it.
         secret_key_wo: String [sensitive, write_only],
-        /// The version of `secret_key_wo`. Raise it when the key changes, since Terraform can't detect that change. Default: 1.
+        /// The version of `secret_key_wo`. Raise it when the key changes, since Terraform can't detect that change.
+        /// Default: 1.
         secret_key_wo_version: i64 [default(1)],
-        /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key needs permission to list and delete
-        /// objects. Default: all.
+        /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key
+        /// needs permission to list and delete objects. Default: all.
         pub keep: Option<u32> [check(check_keep_in_bucket)],
-        /// The age beyond which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A duration such as `30d`. Default: no
-        /// limit.
+        /// The age beyond which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A
+        /// duration such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
-        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age` binary. Copies that are already
-        /// in the bucket stay as they are. Default: not encrypted, with a warning.
+        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age`
+        /// binary. Copies that are already in the bucket stay as they are. Default: not encrypted, with a warning.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
+        /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning.
+        /// Default: false.
         plaintext: bool,
         /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
         pub ca_certificate: Option<String> [check(checks::check_key_or_certificate)],
@@ -209,7 +225,7 @@ attributes! {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MetricsListenAddress {
-    /// For a collector on the server itself.
+    /// The loopback address, for a collector on the server itself.
     Loopback,
     Private,
 }
@@ -221,7 +237,8 @@ impl DeclaredType for MetricsListenAddress {
     }
 }
 
-/// Members take the keys as write-only values, so that they are in the cluster's state and nowhere else.
+/// The nested attributes of a member's `cluster` argument. The CA keys are write-only, so that only the cluster's state
+/// has them.
 fn cluster_inputs() -> Vec<Attribute> {
     let authority = vec![
         AUTHORITY.certificate().as_optional_input(),
@@ -290,7 +307,8 @@ fn check_keep_on_server(value: &Value) -> Option<Diagnostic> {
     checks::check_whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
 }
 
-/// The script reads 200 answers of the store, and each lists up to 1000 objects.
+/// Checks `snapshots.s3.keep`. It has an upper limit because the script reads 200 pages of the bucket's listing, each
+/// with up to 1000 objects.
 fn check_keep_in_bucket(value: &Value) -> Option<Diagnostic> {
     let text =
         "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";

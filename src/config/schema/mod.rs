@@ -1,4 +1,4 @@
-//! The declarations of the blocks whose attributes other rooms read. Other blocks have theirs in their own files.
+//! The schemas of the blocks whose attributes other layers read. Other blocks declare theirs in their own files.
 
 pub mod access;
 pub mod certificate;

@@ -6,39 +6,45 @@ use super::checks;
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
-/// The port for peers that etcd has by default.
+/// etcd's default port for peers.
 pub const DEFAULT_PEER_PORT: i64 = 2380;
-/// The port for clients that etcd has by default.
+/// etcd's default port for clients.
 pub const DEFAULT_CLIENT_PORT: i64 = 2379;
 
 attributes! {
     /// A server in the `servers` of a cluster.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ServerModel as SERVER {
-        /// The name of the server: lowercase letters, digits and hyphens. The member that runs on the server has this name too.
+        /// The name of the server: lowercase letters, digits and hyphens. The member that runs on the server has this
+        /// name too.
         pub name: String [required],
-        /// The name of the server's network, which you choose freely. Servers of one network reach each other by private address, and all other servers by
-        /// public address.
+        /// The name of the server's network, which you choose freely. Servers of one network reach each other by
+        /// private address, and all other servers by public address.
         pub network: String [required],
         /// The server's IPv4 or IPv6 address within its network. It has to be on one of the server's interfaces.
         pub private_address: String [required],
-        /// The address at which servers of other networks reach this server: its own IPv4 or IPv6 address, or that of a NAT in front of it. Use a DNS name
-        /// if the IPv4 address changes. May be left out if no server of a different network connects to this server.
+        /// The address at which servers of other networks reach this server: its own IPv4 or IPv6 address, or that of a
+        /// NAT in front of it. Use a DNS name if the IPv4 address changes. May be left out if no server of a different
+        /// network connects to this server.
         pub public_address: Option<String>,
-        /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`. Needed only for etcd 3.4 and k3s.
+        /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`.
+        /// Needed only for etcd 3.4 and k3s.
         pub egress_addresses: Option<Vec<String>>,
-        /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then keeps SSH connections (links) to the
-        /// servers of other networks, and they reach its member through these links. Needs a unique `peer_port`, and etcd 3.5 or later. Default: false.
+        /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then
+        /// keeps SSH connections (links) to the servers of other networks, and they reach its member through these
+        /// links. Needs a unique `peer_port`, and etcd 3.5 or later. Default: false.
         pub outbound_only: Option<bool>,
-        /// Whether Terraform can reach an `outbound_only` server through its SSH links. The server's SSH port then appears on `127.0.0.1` of the
-        /// servers that accept the links, at port 10000 + `peer_port`. Use one of these servers as `ssh.bastion`. Default: false.
+        /// Whether Terraform can reach an `outbound_only` server through its SSH links. The server's SSH port then
+        /// appears on `127.0.0.1` of the servers that accept the links, at port 10000 + `peer_port`. Use one of these
+        /// servers as `ssh.bastion`. Default: false.
         pub ssh_link: Option<bool>,
         /// The port for peers, the same inside and outside of the network. Default: 2380.
         pub peer_port: u16 [default(DEFAULT_PEER_PORT)],
         /// The port for clients. Default: 2379.
         pub client_port: u16 [default(DEFAULT_CLIENT_PORT)],
-        /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. A changed ID means that the machine is new: the same apply pins
-        /// its host key and brings its member back. A cluster's `deletion_protection` refuses a plan that changes too many of these IDs at once.
+        /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. A changed ID means that the
+        /// machine is new: the same apply pins its host key and brings its member back. A cluster's
+        /// `deletion_protection` refuses a plan that changes too many of these IDs at once.
         instance_id: String,
         /// SSH settings for this server that override the provider's `ssh`.
         pub ssh: Option<SshOverrides>,
@@ -50,10 +56,11 @@ attributes! {
         machine_revision: String,
     }
 
-    /// A server's settings for its own connection.
+    /// A server's own SSH settings, which override the provider's.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct SshOverrides {
-        /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server has none, `private_address`.
+        /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server
+        /// has none, `private_address`.
         pub host: Option<String>,
         /// The SSH port of the server. Default: the provider's `ssh.port`.
         pub port: Option<u16> [check(checks::check_port)],
@@ -61,11 +68,12 @@ attributes! {
         pub user: Option<String>,
         /// The server's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub host_key: Option<String>,
-        /// The bastion for this server, in place of the provider's `ssh.bastion`. It uses the credentials of the provider's `ssh.bastion`.
+        /// The bastion for this server, in place of the provider's `ssh.bastion`. It uses the credentials of the
+        /// provider's `ssh.bastion`.
         pub bastion: Option<BastionOverrides>,
     }
 
-    /// A server's settings for its bastion. Credentials come from the provider.
+    /// A server's own settings for its bastion, which override the provider's. Credentials come from the provider.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BastionOverrides {
         /// The host name or IP address of the bastion.
@@ -79,7 +87,8 @@ attributes! {
     }
 }
 
-/// The arguments of `etcd_server`. It computes the host keys and the machine's revision.
+/// The arguments of `etcd_server`: a server's attributes without the host keys and `machine_revision`, which that
+/// resource computes.
 pub fn arguments() -> Vec<Attribute> {
     let computed = [SERVER.host_key(), SERVER.bastion_host_key(), SERVER.machine_revision()];
     SERVER.attributes_without(&computed.map(|name| name.untyped()))

@@ -13,28 +13,35 @@ use crate::plugin::value::Value;
 use crate::store::stores::Stores;
 
 attributes! {
-    /// The resource. The action has the attributes of the model, and `member`.
+    /// The attributes of the resource `etcd_snapshot`. The action of that name has those that this model decodes, and
+    /// `member`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct SnapshotModel as SNAPSHOT {
-        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
+        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
+        /// block.
         pub cluster: ClusterModel [required, nested(inputs_without_ca_keys())],
-        /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new snapshot replaces the whole file.
+        /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new
+        /// snapshot replaces the whole file.
         pub path: Option<String> [check(|value| check_snapshot_path(value, "Invalid path"))],
-        /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or `s3://bucket/prefix`. Each file is named
-        /// after cluster, time and revision, such as `main-20260131T235959Z-r4711.db`.
+        /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or
+        /// `s3://bucket/prefix`. Each file is named after cluster, time and revision, such as
+        /// `main-20260131T235959Z-r4711.db`.
         pub directory: Option<String> [check(check_directory)],
-        /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted. Default: all.
+        /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted.
+        /// Default: all.
         pub keep: Option<usize> [check(|value| checks::check_whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, at least 1."))],
-        /// The age beyond which this cluster's snapshots are deleted from `directory`, after a new snapshot is stored. A duration such as `30d`. Default:
-        /// no limit.
+        /// The age beyond which this cluster's snapshots are deleted from `directory`, after a new snapshot is stored.
+        /// A duration such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
-        /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for these keys before the upload.
-        /// Snapshots that are already in the bucket stay as they are. Default: not encrypted, with a warning.
+        /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for
+        /// these keys before the upload. Snapshots that are already in the bucket stay as they are. Default: not
+        /// encrypted, with a warning.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted, which silences the warning. Default: false.
+        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted, which silences the
+        /// warning. Default: false.
         plaintext: bool,
-        /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum loss. Default: a healthy voting member
-        /// that has caught up and is not the leader.
+        /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum
+        /// loss. Default: a healthy voting member that has caught up and is not the leader.
         member: String [optional_computed, use_state_for_unknown],
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,
@@ -63,7 +70,7 @@ attributes! {
     }
 }
 
-/// Checks a folder on this machine or in a bucket.
+/// Checks the path of a snapshot directory, on this machine or in a bucket.
 pub fn check_directory(value: &Value) -> Option<Diagnostic> {
     check_snapshot_path(value, "Invalid directory")
 }

@@ -12,7 +12,7 @@ use crate::plugin::value::Value;
 const INVALID_TIMEOUT_SUMMARY: &str = "Invalid timeout";
 
 attributes! {
-    /// Each block describes the operations that it has.
+    /// A resource's attribute `timeouts`. Each resource includes and describes only the operations that it has.
     pub struct Timeouts as TIMEOUTS {
         create: String [check(check_timeout)],
         update: String [check(check_timeout)],
@@ -20,7 +20,7 @@ attributes! {
     }
 }
 
-/// The schema of `timeouts` with these operations, for `like`.
+/// The schema of `timeouts` with these operations and their descriptions, for `with_schema_of`.
 pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
     let described = operations
         .iter()
@@ -30,22 +30,23 @@ pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
         .nested(described.collect())
 }
 
-/// A time-out, or the default if it is not set.
+/// Parses the timeout in `field`, or returns `default` if it is not set.
 ///
 /// # Errors
-/// If it is no duration within bounds.
+///
+/// If it is not a duration within bounds.
 pub fn parse_or_default(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
     block.known(field).map_or(Ok(default), |text| {
         TIMEOUT_RANGE.parse_attribute(text, INVALID_TIMEOUT_SUMMARY, field.to_path())
     })
 }
 
-/// Checks that a time-out is a duration within bounds.
+/// Checks that a timeout is a duration within bounds.
 pub fn check_timeout(value: &Value) -> Option<Diagnostic> {
     TIMEOUT_RANGE.check(value, INVALID_TIMEOUT_SUMMARY)
 }
 
-/// The time-out of an operation, or its default.
+/// The timeout of an operation, or `default` if it is not set or not valid.
 pub fn get_or_default(block: &Value, operation: Field<String>, default: Duration) -> Duration {
     parse_or_default(block, operation, default).unwrap_or(default)
 }

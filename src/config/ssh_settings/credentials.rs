@@ -1,4 +1,4 @@
-//! The keys, agents and passwords that a machine is offered.
+//! The credentials that an SSH login offers: keys, agents and passwords.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,17 +10,18 @@ use crate::host::platform::{has_agent, with_home};
 use crate::host::{Credential, Identity, Secret};
 use crate::input;
 
-/// ssh looks for these and some more, if its configuration names no key.
+/// Key files that ssh tries, among others, if its configuration names no key.
 const DEFAULT_KEY_FILE_NAMES: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
 
 struct ConfiguredKey {
     text: String,
-    /// From the file of the same name that ends in `.pub`.
+    /// The public key in the file that has the key file's name plus `.pub`.
     public_key_from_pub_file: Option<Identity>,
     certificates: Vec<String>,
 }
 
-/// Whether a certificate is one for this key. Its text ends in the key's own comment, so only the key's algorithm and wire form tell.
+/// Whether an SSH certificate was issued for `key`, or `key` is unknown. Only the key's algorithm and wire form are
+/// compared, since the text ends in a comment.
 fn certificate_matches_key(certificate: &str, key: Option<&Identity>) -> bool {
     key.is_none_or(|key| key.is_certified_by(certificate))
 }
@@ -47,10 +48,10 @@ impl ConfiguredKey {
     }
 }
 
-/// The keys of ssh's configuration, and the files that could not be read, each with the reason.
-fn read_identity_files(said: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>) {
+/// Reads the `IdentityFile` keys of ssh's configuration. Also returns a message for each file that could not be read.
+fn read_identity_files(reported: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>) {
     let (mut keys, mut unread) = (Vec::new(), Vec::new());
-    let names = |name: &&str| said.identity_files.iter().any(|path| path.ends_with(name));
+    let names = |name: &&str| reported.identity_files.iter().any(|path| path.ends_with(name));
     let are_usual = DEFAULT_KEY_FILE_NAMES.iter().all(names);
     let mut missing = Vec::new();
     // One `IdentityFile` may name a certificate, and another one its key.
@@ -59,14 +60,18 @@ fn read_identity_files(said: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>)
             .next()
             .is_some_and(|kind| kind.ends_with("-cert-v01@openssh.com"))
     };
-    let mut named = said.identity_files.clone();
+    let mut named = reported.identity_files.clone();
     named.retain(|path| read_text(path).is_ok_and(is_certificate));
-    for path in &said.identity_files {
+    for path in &reported.identity_files {
         let others = named
             .iter()
             .filter(|file| **file != path_with_suffix(path, "-cert.pub"));
-        let read =
-            |file: &Path| ConfiguredKey::read(file, said.certificate_paths_for(path).chain(others.clone().cloned()));
+        let read = |file: &Path| {
+            ConfiguredKey::read(
+                file,
+                reported.certificate_paths_for(path).chain(others.clone().cloned()),
+            )
+        };
         // With only the public key there, an agent has the private one.
         match read(path).or_else(|error| read(&path_with_suffix(path, ".pub")).map_err(|_| error)) {
             Ok(key) => keys.push(key),
@@ -79,18 +84,19 @@ fn read_identity_files(said: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>)
     if !missing.is_empty() && (keys.is_empty() || !are_usual) {
         unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
     }
-    let absent = said.certificate_files.iter().filter(|path| !path.exists());
+    let absent = reported.certificate_files.iter().filter(|path| !path.exists());
     unread.extend(absent.map(|path| format!("CertificateFile: there is no file {}", path.display())));
     (keys, unread)
 }
 
 impl SshConfig {
-    /// The credentials to offer a machine, in order. `said` has its settings from the configuration of OpenSSH's client.
-    pub(super) fn credentials(&self, said: Option<&HostSettings>) -> Result<Vec<Credential>, SshConfigError> {
+    /// The credentials to offer a host, in order. The argument has the host's settings from the configuration of
+    /// OpenSSH's client.
+    pub(super) fn credentials(&self, reported: Option<&HostSettings>) -> Result<Vec<Credential>, SshConfigError> {
         let mut credentials = Vec::new();
         let mut named = Vec::new();
         let mut agents = false;
-        let (of_ssh, unread) = said.map(read_identity_files).unwrap_or_default();
+        let (of_ssh, unread) = reported.map(read_identity_files).unwrap_or_default();
         let mut certificates = Vec::new();
         // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
         let (mut locked, mut all_named) = (false, true);
@@ -125,7 +131,7 @@ impl SshConfig {
         };
         // Refusals of the agent's other keys must not use up the tries that a password needs.
         let needs_agent = (locked && all_named) || ((locked || credentials.is_empty()) && self.password.is_none());
-        let (socket, there) = match said.map(|said| &said.agent) {
+        let (socket, there) = match reported.map(|reported| &reported.agent) {
             Some(IdentityAgent::None) => (None, false),
             Some(IdentityAgent::AtSocket(socket)) => (Some(socket.clone()), true),
             Some(IdentityAgent::FromEnvironment) => (None, has_agent()),
@@ -138,13 +144,15 @@ impl SshConfig {
             return Err(wrong("ssh.agent", agent, problem));
         }
         if agent {
-            let allowed_keys = self.identities_only.or(said.map(|said| said.identities_only));
+            let allowed_keys = self
+                .identities_only
+                .or(reported.map(|reported| reported.identities_only));
             let allowed_keys = allowed_keys
                 .unwrap_or(agents || (locked && all_named && self.agent.is_none()))
                 .then(|| named.clone());
             match allowed_keys {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
-                Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
+                Some(none) if none.is_empty() && reported.is_some() && self.identities_only.is_none() => {}
                 Some(none) if none.is_empty() => {
                     let problem = "not possible with the agent unless a key is named. Set private_key_file to an OpenSSH private key, a public key, \
                         or a key with its .pub file next to it";
@@ -167,7 +175,7 @@ impl SshConfig {
         Ok(credentials)
     }
 
-    /// The keys that are given, by their text or by a file.
+    /// Reads the keys that `private_key` and `private_key_file` give.
     fn read_configured_keys(&self) -> Result<Vec<ConfiguredKey>, SshConfigError> {
         let mut keys = Vec::new();
         keys.extend(self.private_key.as_deref().map(|text| ConfiguredKey {

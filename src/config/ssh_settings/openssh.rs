@@ -1,5 +1,5 @@
-//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so `Host`, `Match` and `Include`
-//! work as in ssh.
+//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so `Host`, `Match`
+//! and `Include` work as in ssh.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::openssh_paths::{self as paths, path_with_suffix};
 use crate::host::platform::with_home;
 use crate::host::remote_text::to_single_line;
 
-/// The file that ssh reads by itself, together with the machine's.
+/// The user's configuration file, which ssh reads without `-F`, together with the system-wide one.
 const DEFAULT_CONFIG_FILE: &str = "~/.ssh/config";
 
 /// The settings that `ssh` would use to connect to a machine.
@@ -25,25 +25,25 @@ pub(super) struct HostSettings {
     pub(super) identities_only: bool,
     pub(super) agent: IdentityAgent,
     pub(super) known_hosts: Vec<PathBuf>,
-    /// The file with keys that are never right, which the provider can't read.
+    /// The path in `RevokedHostKeys`: a list of revoked host keys, which the provider can't read.
     pub(super) revoked_host_keys: Option<String>,
     pub(super) host_key_alias: Option<String>,
-    /// The machines to jump over, the first one first.
+    /// The hosts of `ProxyJump`, in the order in which they are connected to.
     pub(super) proxy_jumps: Vec<JumpHost>,
     pub(super) proxy_command: Option<String>,
 }
 
-/// Which ssh-agent ssh would ask.
+/// Which ssh-agent ssh would use, according to `IdentityAgent`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum IdentityAgent {
-    /// The one that `SSH_AUTH_SOCK` names.
+    /// The agent that `SSH_AUTH_SOCK` names.
     #[default]
     FromEnvironment,
     AtSocket(PathBuf),
     None,
 }
 
-/// One machine of `ProxyJump`.
+/// One host of `ProxyJump`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JumpHost {
     pub(super) host: String,
@@ -51,7 +51,7 @@ pub(super) struct JumpHost {
     pub(super) port: Option<u16>,
 }
 
-/// A machine, as ssh is asked for it.
+/// The host, user and port for which `ssh -G` is run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct HostQuery {
     pub(super) host: String,
@@ -59,29 +59,31 @@ pub(super) struct HostQuery {
     pub(super) port: Option<u16>,
 }
 
-/// The answers of ssh, cached: each costs a process.
+/// Caches the results of `ssh -G`, since each costs a process.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HostSettingsCache(Arc<Mutex<HashMap<HostQuery, HostSettings>>>);
 
 impl HostSettingsCache {
-    /// A machine's settings in the configuration `file`.
+    /// A host's settings in the configuration `file`, from the cache or else from `ssh -G`.
     ///
     /// # Errors
-    /// [`SshConfigError::OpenSshConfigFailed`] if there is no ssh here, or it refuses the file or the name.
-    pub(super) fn get_or_query(&self, file: &str, asked: &HostQuery) -> Result<HostSettings, SshConfigError> {
-        let answers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = answers().get(asked) {
+    ///
+    /// [`SshConfigError::OpenSshConfigFailed`] if ssh is not installed, or rejects the file or the host name.
+    pub(super) fn get_or_query(&self, file: &str, queried: &HostQuery) -> Result<HostSettings, SshConfigError> {
+        let responses = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = responses().get(queried) {
             return Ok(known.clone());
         }
-        let answer = dump_ssh_config(file, asked, None)?;
-        let mut settings = HostSettings::parse(&answer, asked);
-        settings.expand_missing_key_paths_via_ssh(&answer, |option| dump_ssh_config(file, asked, Some(option)).ok());
-        answers().insert(asked.clone(), settings.clone());
+        let response = dump_ssh_config(file, queried, None)?;
+        let mut settings = HostSettings::parse(&response, queried);
+        settings
+            .expand_missing_key_paths_via_ssh(&response, |option| dump_ssh_config(file, queried, Some(option)).ok());
+        responses().insert(queried.clone(), settings.clone());
         Ok(settings)
     }
 }
 
-fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
+fn dump_ssh_config(file: &str, queried: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != DEFAULT_CONFIG_FILE {
@@ -90,30 +92,30 @@ fn dump_ssh_config(file: &str, asked: &HostQuery, option: Option<&str>) -> Resul
     if let Some(option) = option {
         ssh.arg("-o").arg(option);
     }
-    if let Some(port) = asked.port {
+    if let Some(port) = queried.port {
         ssh.arg("-p").arg(port.to_string());
     }
-    if let Some(user) = &asked.user {
+    if let Some(user) = &queried.user {
         ssh.arg("-l").arg(user);
     }
     let failed = |detail: String| SshConfigError::OpenSshConfigFailed {
-        host: asked.host.clone(),
+        host: queried.host.clone(),
         detail,
     };
-    let output = ssh.arg("--").arg(&asked.host).output();
+    let output = ssh.arg("--").arg(&queried.host).output();
     let output = output.map_err(|error| failed(format!("the ssh binary can't be started: {error}")))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(failed(to_single_line(said.trim())));
+        let reported = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(to_single_line(reported.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl HostSettings {
-    /// Reads what `ssh -G` prints: a keyword in small letters and its value on each line.
-    fn parse(text: &str, asked: &HostQuery) -> Self {
+    /// Parses the output of `ssh -G`: a lowercase keyword and its value on each line.
+    fn parse(text: &str, queried: &HostQuery) -> Self {
         let mut read = Self {
-            host: asked.host.clone(),
+            host: queried.host.clone(),
             ..Self::default()
         };
         for (keyword, value) in text.lines().filter_map(|line| line.split_once(' ')) {
@@ -158,7 +160,7 @@ impl HostSettings {
                 _ => {}
             }
         }
-        let expanded = |text: &str| read.expand_tokens(text, &asked.host);
+        let expanded = |text: &str| read.expand_tokens(text, &queried.host);
         let files = |files: &[PathBuf]| {
             files
                 .iter()
@@ -171,11 +173,11 @@ impl HostSettings {
         read
     }
 
-    /// ssh knows further tokens and `~user`, and takes the home folder from the user database and not from `HOME`. So it is asked for the paths
-    /// of keys and certificates that are not found otherwise.
-    fn expand_missing_key_paths_via_ssh(&mut self, answer: &str, ask: impl FnOnce(&str) -> Option<String>) {
+    /// Has ssh expand the paths of keys and certificates that were not found. ssh knows further tokens and `~user`, and
+    /// takes the home directory from the user database and not from `HOME`.
+    fn expand_missing_key_paths_via_ssh(&mut self, response: &str, ask: impl FnOnce(&str) -> Option<String>) {
         let written = |keyword: &'static str| {
-            let values = answer.lines().filter_map(move |line| line.strip_prefix(keyword));
+            let values = response.lines().filter_map(move |line| line.strip_prefix(keyword));
             values.filter(|value| *value != "none")
         };
         let is_there = |path: &Path| path.exists() || path_with_suffix(path, ".pub").exists();
@@ -195,7 +197,7 @@ impl HostSettings {
         }
     }
 
-    /// Puts in the common tokens of ssh_config(5). Others stay as they are.
+    /// Expands the common tokens of ssh_config(5), such as `%h`, in `line`. Other tokens stay as they are.
     fn expand_tokens(&self, line: &str, name: &str) -> String {
         let port = self.port.unwrap_or(22).to_string();
         let mut text = String::new();
@@ -224,7 +226,7 @@ impl HostSettings {
         text
     }
 
-    /// The certificate for a key: the one beside it, or one of `CertificateFile`.
+    /// The files that may hold a certificate for a key: the `-cert.pub` file next to it, and each `CertificateFile`.
     pub(super) fn certificate_paths_for<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
         std::iter::once(path_with_suffix(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
     }
@@ -243,7 +245,7 @@ fn expand_environment_variables(path: &str) -> String {
 }
 
 impl JumpHost {
-    /// `[user@]host[:port]`, or the same as `ssh://…`. An IPv6 address with a port is in brackets.
+    /// Parses `[user@]host[:port]`, with or without `ssh://`. An IPv6 address with a port is in brackets.
     fn parse(text: &str) -> Self {
         let text = text.trim().trim_start_matches("ssh://").trim_end_matches('/');
         let (user, place) = match text.rsplit_once('@') {
@@ -288,7 +290,7 @@ mod tests {
             user: user.map(str::to_owned),
             port,
         };
-        let wanted = HostSettings {
+        let desired = HostSettings {
             host: "10.0.0.5".to_owned(),
             user: Some("admin".to_owned()),
             port: Some(2222),
@@ -307,7 +309,7 @@ mod tests {
             ],
             proxy_command: None,
         };
-        assert_eq!(read, wanted);
+        assert_eq!(read, desired);
     }
 
     #[test]

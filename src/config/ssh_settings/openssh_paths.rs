@@ -1,10 +1,11 @@
-//! The files that `ssh -G` means. It prints several paths on one line without quotes, and leaves `~` and tokens in the paths of keys.
+//! Resolves the file paths in the output of `ssh -G`, which prints several paths on one line without quotes, and leaves
+//! `~` and tokens in the paths of keys.
 
 use std::path::{Path, PathBuf};
 
 use crate::host::platform::with_home;
 
-/// Separates the paths that ssh is asked to expand.
+/// Separates the paths that `ssh -G` is given to expand.
 const PATH_LIST_SEPARATOR: &str = " /| ";
 
 /// Splits a line of paths, which may have spaces in them. The longest run of words that names a file is one path.
@@ -24,7 +25,8 @@ pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Ve
     paths
 }
 
-/// An option that makes `ssh -G` print these paths expanded. It does that for the known_hosts files alone, from OpenSSH 8.4 on.
+/// An `-o` option that makes `ssh -G` print these paths expanded. ssh expands only the paths of known_hosts files, from
+/// OpenSSH 8.4 on.
 pub(super) fn path_expansion_option(paths: &[&str]) -> String {
     let quoted = paths
         .iter()
@@ -35,15 +37,17 @@ pub(super) fn path_expansion_option(paths: &[&str]) -> String {
     )
 }
 
-/// The paths in the answer to [`path_expansion_option`].
-pub(super) fn parse_expanded_paths(answer: &str) -> Vec<PathBuf> {
-    let line = answer.lines().find_map(|line| line.strip_prefix("userknownhostsfile "));
+/// Extracts the expanded paths from what `ssh -G` prints for [`path_expansion_option`].
+pub(super) fn parse_expanded_paths(response: &str) -> Vec<PathBuf> {
+    let line = response
+        .lines()
+        .find_map(|line| line.strip_prefix("userknownhostsfile "));
     line.map_or_else(Vec::new, |line| {
         line.split(PATH_LIST_SEPARATOR).map(PathBuf::from).collect()
     })
 }
 
-/// The file beside a key, such as `id_ed25519.pub`.
+/// The path of a key with `ending` appended, such as `id_ed25519.pub`.
 pub(super) fn path_with_suffix(key: &Path, ending: &str) -> PathBuf {
     let mut name = key.as_os_str().to_owned();
     name.push(ending);
@@ -57,12 +61,14 @@ mod tests {
     #[test]
     fn paths_with_spaces_stay_whole() {
         let there = ["/home/John Doe/known", "/a  b /c", "near"];
-        for wanted in [
+        for desired in [
             &["/home/John Doe/known", "/home/John Doe/known2"][..],
             &["/not there/known", "near", "/a  b /c", "/etc/ssh/known"],
         ] {
-            let paths = split_path_list(&wanted.join(" "), |path| there.iter().any(|one| Path::new(one) == path));
-            assert_eq!(paths, wanted.iter().map(PathBuf::from).collect::<Vec<_>>());
+            let paths = split_path_list(&desired.join(" "), |path| {
+                there.iter().any(|one| Path::new(one) == path)
+            });
+            assert_eq!(paths, desired.iter().map(PathBuf::from).collect::<Vec<_>>());
         }
         assert!(split_path_list("none", |_| false).is_empty());
     }

@@ -90,7 +90,7 @@ fn a_server_overrides_and_the_bastion_inherits() {
     assert_eq!(bastion.host_key_policy.known_hosts(), [PathBuf::from("/known")]);
 }
 
-/// The credentials that the bastion of a server gets.
+/// A description of each credential that is offered to the bastion of a server.
 fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
     let target = ssh
         .resolve_target(&SshOverrides::default(), "10.0.0.11", PinnedHostKeys::default())
@@ -229,8 +229,8 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
             .contains("ssh.agent is \"false\"")
     );
     // A private key in a form without its public part needs a file next to it.
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("key");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("key");
     std::fs::write(&file, "-----BEGIN RSA PRIVATE KEY-----").unwrap();
     let mut private = config(&[("private_key_file", file.to_str().unwrap())]);
     assert_eq!(agent(&private).unwrap(), None, "a key is given, so no agent is asked");
@@ -243,7 +243,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
             .to_string()
             .contains("ssh.identities_only is \"true\"")
     );
-    std::fs::write(folder.path().join("key.pub"), format!("{HOST_KEY} me@here\n")).unwrap();
+    std::fs::write(dir.path().join("key.pub"), format!("{HOST_KEY} me@here\n")).unwrap();
     assert_eq!(agent(&private).unwrap(), Some(named.map(|one| vec![one])));
     // Without a named key nothing could be offered.
     let mut nothing = config(&[]);

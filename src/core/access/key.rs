@@ -1,6 +1,6 @@
-//! What a change of an `etcd_key` does with the key that is there.
+//! Decides what a create or update of an `etcd_key` does with the key that already exists in etcd.
 
-/// The key in etcd, compared with the value that the resource wants.
+/// The key in etcd, compared with the resource's desired value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObservedKey {
     Missing,
@@ -8,55 +8,58 @@ pub enum ObservedKey {
     DifferentValue,
 }
 
-/// Whose key it is, by the provider's note in etcd.
+/// The owner of a key, according to the ownership claim that the provider stores in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyOwner {
-    /// There is no note.
+    /// The key has no ownership claim.
     Unclaimed,
     ThisResource,
-    /// A resource that is deleted or replaced.
+    /// The key is claimed by a resource that is being deleted or replaced.
     Predecessor,
-    /// The note came with the snapshot that the cluster was restored from. It may name this resource, which then writes it again.
+    /// The claim came with the snapshot that the cluster was restored from. It may name this resource, which then
+    /// writes the claim again.
     ClaimFromSnapshot {
-        /// Whether an `etcd_key` made the key's last change. Otherwise the value is an application's.
+        /// Whether an `etcd_key` resource made the key's last change. If not, an application wrote the value.
         terraform_wrote_value: bool,
     },
-    /// Another block of this configuration.
+    /// The key is claimed by another `etcd_key` block of this configuration.
     OtherBlock,
-    /// Some other `etcd_key`. It may be this one, in an apply that was interrupted.
+    /// The key is claimed by some other `etcd_key` object, which may be this resource in an apply that was interrupted.
     OtherResource,
 }
 
-/// Why a resource looks at its key.
+/// The reason why an `etcd_key` resource is created or updated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeTrigger {
     Create,
-    /// The plan shows another value.
+    /// The plan changes the key's value.
     ValueChanged,
     /// The cluster was replaced, restored or recovered.
     ClusterDataReplaced,
-    /// The note names another owner, or came with a snapshot.
+    /// The ownership claim names another owner, or came with a snapshot.
     Reclaim,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStep {
-    /// Writes the value and the note.
+    /// Writes the key's value and its ownership claim.
     WriteValueAndClaim,
-    /// Writes the note only.
+    /// Writes the ownership claim, and leaves the value unchanged.
     WriteClaimOnly,
     NoChange,
-    /// The key may be another writer's. Even the same value is no proof, and a destroy would delete the key.
+    /// Refuses, because the key may belong to another writer. Even an equal value is no proof of ownership, and a
+    /// destroy would delete the key.
     RefuseForeignKey,
     RefuseDuplicateKey,
 }
 
-/// A value is overwritten only if the plan showed that, or if a snapshot brought back a value that Terraform itself had written.
+/// Decides whether to write, claim or refuse a key. A value is overwritten only if the plan showed that, or if a
+/// snapshot brought back a value that Terraform itself had written.
 #[must_use]
-pub fn decide_key_step(occasion: ChangeTrigger, found: ObservedKey, owner: KeyOwner) -> KeyStep {
+pub fn decide_key_step(trigger: ChangeTrigger, found: ObservedKey, owner: KeyOwner) -> KeyStep {
     use {ChangeTrigger::*, ObservedKey::*};
-    match (occasion, found, owner) {
-        // The other owner's delete has just taken the key and the note.
+    match (trigger, found, owner) {
+        // The other owner's delete has just removed the key and its claim.
         (Reclaim, Missing, KeyOwner::Unclaimed) => KeyStep::WriteValueAndClaim,
         (Reclaim, Missing, _) => KeyStep::WriteClaimOnly,
         (_, Missing, _) => KeyStep::WriteValueAndClaim,
@@ -129,9 +132,9 @@ mod tests {
     #[test]
     fn an_update_overwrites_only_what_the_plan_showed() {
         for owner in OWNERS {
-            for occasion in [ChangeTrigger::ClusterDataReplaced, ChangeTrigger::Reclaim] {
+            for trigger in [ChangeTrigger::ClusterDataReplaced, ChangeTrigger::Reclaim] {
                 for found in [ObservedKey::SameValue, ObservedKey::DifferentValue] {
-                    assert_ne!(decide_key_step(occasion, found, owner), WriteValueAndClaim);
+                    assert_ne!(decide_key_step(trigger, found, owner), WriteValueAndClaim);
                 }
             }
             assert_eq!(

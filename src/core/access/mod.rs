@@ -1,7 +1,7 @@
-//! PURE. Access control in etcd: ranges of keys, roles, users, and the calls that lead from what there is to what is wanted.
+//! Access control (RBAC) in etcd, without I/O: key ranges, roles, users, and the API calls that lead from the observed
+//! state to the desired one.
 //!
-//! A call that gives comes before one that takes away: a user that keeps an access that is only written down in another way is never
-//! without it.
+//! Grants come before revocations, so a user never loses an access that is only expressed in a different way.
 
 pub mod key;
 mod range;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use range::{KeyRange, RangeError};
 
-/// The user, and the role, that may do everything. etcd does not switch access control on without them.
+/// The name of the user, and of the role, that may do everything. etcd does not enable authentication without both.
 pub const ROOT: &str = "root";
 
 /// The operations that a role may do on keys.
@@ -24,7 +24,7 @@ pub enum AccessLevel {
 }
 
 impl AccessLevel {
-    /// As a configuration has it.
+    /// The access level as it is spelled in a configuration.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -42,26 +42,26 @@ impl AccessLevel {
     }
 }
 
-/// A role's permissions. etcd has one access for each range.
+/// A role's permissions. etcd stores one access level for each key range.
 pub type Permissions = BTreeMap<KeyRange, AccessLevel>;
 
+/// One call of etcd's authentication API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthCall {
     /// Adds a role that allows nothing yet.
     AddRole(String),
-    /// Takes a role away, from its users too.
+    /// Deletes a role, which also revokes it from its users.
     DeleteRole(String),
-    /// Allows this role something.
+    /// Grants the named role a permission on a key range.
     GrantPermission(String, KeyRange, AccessLevel),
     RevokePermission(String, KeyRange),
-    /// Adds a user without roles; with a password, which the caller has, or without any.
+    /// Adds a user without roles. The caller supplies the password, if the user has one.
     AddUser {
         user: String,
-        /// Whether it has one.
         has_password: bool,
     },
     DeleteUser(String),
-    /// Gives a user its new password, which the caller has.
+    /// Changes the named user's password. The caller supplies the new one.
     ChangePassword(String),
     GrantRole(String, String),
     RevokeRole(String, String),
@@ -71,34 +71,36 @@ pub enum AuthCall {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "access-")]
 pub enum AccessRefusal {
-    /// The user or role exists, and this configuration did not make it.
+    /// The user or role already exists, and this configuration did not create it. The fields are the kind and the name.
     #[error(
         "the {0} {1:?} already exists, and was created by other means. Import the existing {0} to manage it, or choose a different name. If this run \
          both replaces and changes the {0}, apply the change first, and replace the {0} in a second apply"
     )]
     #[strum(serialize = "already-exists")]
     AlreadyExists(&'static str, String),
-    /// The last way in.
+    /// The change would remove the root user or role, so no user could administer the cluster. The text says what RBAC
+    /// needs.
     #[error(
         "authentication (RBAC) is enabled, and {0}. After this change no user could administer the cluster. Disable authentication first, or keep this \
          resource as it is. If an etcd_auth is removed in the same run, the etcd_auth must depend on this resource (depends_on)"
     )]
     #[strum(serialize = "lockout")]
     WouldLockOutRoot(&'static str),
-    /// The name is etcd's own.
+    /// The role `root` is given permissions, but etcd allows that role everything in any case.
     #[error(
         "the role \"root\" allows everything, whatever its permissions are. Remove its permissions, or give the role a different name"
     )]
     #[strum(serialize = "root-role-permissions")]
     PermissionsOnRootRole,
-    /// A member of 3.5 hashes a password before the others get it, and those of 3.4 store an empty one.
+    /// The cluster has members of etcd 3.4 and 3.5. A 3.5 member hashes a password before the others get it, and 3.4
+    /// members then store an empty one.
     #[error(
         "the cluster has members of etcd 3.4 and of 3.5, and the 3.4 members would store an empty password. The password was not set. Finish the \
          upgrade, and apply again. With `depends_on = [etcd_member.<name>]` one apply does both"
     )]
     #[strum(serialize = "mixed-versions")]
     PasswordWithMixedVersions,
-    /// Another writer has made the key, or has just changed it. `advice` is a sentence.
+    /// Another writer has created the key, or has just changed it. `advice` is a whole sentence.
     #[error("the key {key:?} exists, and this resource did not write it. Its value was not changed. {advice}")]
     #[strum(serialize = "key-exists")]
     KeyExists { key: String, advice: String },
@@ -129,7 +131,8 @@ pub enum AccessRefusal {
     )]
     #[strum(serialize = "request-too-large")]
     RequestTooLarge(usize),
-    /// `name` is escaped, and `flaw` goes on from it.
+    /// A key, user or role has a name that can't be passed to Terraform. `name` is escaped, and `reason` continues the
+    /// sentence that begins with the name.
     #[error(
         "the name \"{name}\" {reason}. That is the name of a key, user or role in etcd, and the provider can't pass the name to Terraform unchanged. {advice}"
     )]
@@ -141,18 +144,19 @@ pub enum AccessRefusal {
     },
 }
 
-/// The calls that give a role these permissions. `ours`: the role is known to belong to this configuration. A new role may exist with some of its
-/// permissions, after an interrupted apply.
+/// The calls that give a role the desired permissions. `ours`: the role is known to belong to this configuration. After
+/// an interrupted apply, a new role may already exist with some of its permissions.
 ///
 /// # Errors
+///
 /// [`AccessRefusal`].
 pub fn calls_to_reconcile_role(
     name: &str,
-    wanted: &Permissions,
+    desired: &Permissions,
     observed: Option<&Permissions>,
     ours: bool,
 ) -> Result<Vec<AuthCall>, AccessRefusal> {
-    if name == ROOT && !wanted.is_empty() {
+    if name == ROOT && !desired.is_empty() {
         return Err(AccessRefusal::PermissionsOnRootRole);
     }
     let grant =
@@ -161,18 +165,22 @@ pub fn calls_to_reconcile_role(
         let add = AuthCall::AddRole(name.to_owned());
         return Ok([add]
             .into_iter()
-            .chain(wanted.iter().map(|(range, access)| grant(range, access)))
+            .chain(desired.iter().map(|(range, access)| grant(range, access)))
             .collect());
     };
-    let begun = || observed.iter().all(|(range, access)| wanted.get(range) == Some(access));
+    let begun = || {
+        observed
+            .iter()
+            .all(|(range, access)| desired.get(range) == Some(access))
+    };
     if !ours && !begun() {
         return Err(AccessRefusal::AlreadyExists("role", name.to_owned()));
     }
-    let missing = wanted
+    let missing = desired
         .iter()
         .filter(|(range, access)| observed.get(range) != Some(access));
     let given = missing.map(|(range, access)| grant(range, access));
-    let unwanted = observed.keys().filter(|range| !wanted.contains_key(range));
+    let unwanted = observed.keys().filter(|range| !desired.contains_key(range));
     let taken = unwanted.map(|range| AuthCall::RevokePermission(name.to_owned(), range.clone()));
     Ok(given.chain(taken).collect())
 }
@@ -195,36 +203,37 @@ pub fn calls_to_delete_role(name: &str, observed: bool, enabled: bool) -> Result
 pub struct DesiredUser {
     pub name: String,
     pub roles: BTreeSet<String>,
-    /// Whether it has a password.
     pub has_password: bool,
-    /// Whether that is another one than before.
+    /// Whether the desired password differs from the one that was applied last.
     pub password_changed: bool,
-    /// Whether it may have any other password, or none: it came back with the data of another time.
+    /// Whether etcd may have a different password for the user, or none, because the cluster's data was restored from
+    /// another time.
     pub password_may_be_stale: bool,
 }
 
-/// The calls that create or update this user. `ours` as in [`calls_to_reconcile_role`].
+/// The calls that create or update a user. `ours`: the user is known to belong to this configuration.
 ///
 /// # Errors
+///
 /// [`AccessRefusal`].
 pub fn calls_to_reconcile_user(
-    wanted: &DesiredUser,
+    desired: &DesiredUser,
     observed: Option<&BTreeSet<String>>,
     ours: bool,
     enabled: bool,
 ) -> Result<Vec<AuthCall>, AccessRefusal> {
-    let name = || wanted.name.clone();
-    if wanted.name == ROOT && enabled && !wanted.roles.contains(ROOT) {
+    let name = || desired.name.clone();
+    if desired.name == ROOT && enabled && !desired.roles.contains(ROOT) {
         return Err(AccessRefusal::WouldLockOutRoot(
             "RBAC needs the user \"root\" to have the role \"root\"",
         ));
     }
     let add = AuthCall::AddUser {
         user: name(),
-        has_password: wanted.has_password,
+        has_password: desired.has_password,
     };
     let grants = |roles: &BTreeSet<String>| {
-        let missing = wanted.roles.iter().filter(|role| !roles.contains(*role));
+        let missing = desired.roles.iter().filter(|role| !roles.contains(*role));
         missing
             .map(|role| AuthCall::GrantRole(name(), role.clone()))
             .collect::<Vec<_>>()
@@ -232,27 +241,30 @@ pub fn calls_to_reconcile_user(
     let Some(observed) = observed else {
         return Ok([vec![add], grants(&BTreeSet::new())].concat());
     };
-    if !ours && !observed.is_subset(&wanted.roles) {
+    if !ours && !observed.is_subset(&desired.roles) {
         return Err(AccessRefusal::AlreadyExists("user", name()));
     }
-    // etcd gives no password to a user that was made without one, and does not say so. Root can't be made again while it is needed.
-    if (!ours || wanted.password_may_be_stale) && wanted.has_password && !(wanted.name == ROOT && enabled) {
+    // etcd silently gives no password to a user that was created without one. Root can't be recreated while RBAC needs
+    // it.
+    if (!ours || desired.password_may_be_stale) && desired.has_password && !(desired.name == ROOT && enabled) {
         return Ok([vec![AuthCall::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
     }
-    let password = ((wanted.password_changed || wanted.password_may_be_stale) && wanted.has_password)
+    let password = ((desired.password_changed || desired.password_may_be_stale) && desired.has_password)
         .then(|| AuthCall::ChangePassword(name()));
-    let taken = observed.difference(&wanted.roles);
+    let taken = observed.difference(&desired.roles);
     let taken = taken.map(|role| AuthCall::RevokeRole(name(), role.clone())).collect();
     Ok([password.into_iter().collect(), grants(observed), taken].concat())
 }
 
-/// Whether a create may take over a user that no resource has made. `etcd_auth` makes root.
+/// Checks that a create may take over an existing user that no resource has created, such as the root that `etcd_auth`
+/// creates.
 ///
 /// # Errors
+///
 /// [`AccessRefusal::AlreadyExists`] if that would overwrite the user's password.
-pub fn check_user_takeover(wanted: &DesiredUser) -> Result<(), AccessRefusal> {
-    match wanted.has_password && wanted.name != ROOT {
-        true => Err(AccessRefusal::AlreadyExists("user", wanted.name.clone())),
+pub fn check_user_takeover(desired: &DesiredUser) -> Result<(), AccessRefusal> {
+    match desired.has_password && desired.name != ROOT {
+        true => Err(AccessRefusal::AlreadyExists("user", desired.name.clone())),
         false => Ok(()),
     }
 }
@@ -271,7 +283,8 @@ pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result
         .collect())
 }
 
-/// The calls that enable access control, with the root user that etcd requires. A root that is there keeps its password.
+/// The calls that enable authentication, and first create the root user and role that etcd requires. An existing root
+/// keeps its password.
 #[must_use]
 pub fn calls_to_enable_auth(enabled: bool, root_role: bool, root_user: Option<&BTreeSet<String>>) -> Vec<AuthCall> {
     if enabled {

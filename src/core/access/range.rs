@@ -1,6 +1,6 @@
-//! Ranges of keys, as etcd has them: a key, and the first one behind the range.
+//! Key ranges as etcd represents them: the first key, and the first key after the range.
 
-/// All that is not before the key.
+/// The range end with which etcd means all keys from the first key on.
 const UNBOUNDED_RANGE_END: &[u8] = b"\0";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,24 +11,25 @@ pub struct KeyRange {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
-    /// Neither of the two, or both.
+    /// Neither `key` nor `prefix` is set, or both are.
     #[error("a permission needs either `key` or `prefix`: set exactly one of them")]
     NeedsKeyOrPrefix,
-    /// A prefix has its end.
+    /// `range_end` is set together with `prefix`, which already determines the end.
     #[error("range_end can be used with key, but not with prefix")]
     RangeEndWithPrefix,
-    /// Nothing is in it.
+    /// The range has no keys, because `range_end` does not come after this key.
     #[error("the range is empty: range_end is the first key after the range, and has to come after {0:?}")]
     Empty(String),
-    /// etcd has no such key.
+    /// `key` is the empty string, which etcd does not accept.
     #[error("key can't be empty. For all keys, write prefix = \"\"")]
     EmptyKey,
 }
 
 impl KeyRange {
-    /// As a configuration says it.
+    /// Builds a range from the attributes `key`, `prefix` and `range_end`.
     ///
     /// # Errors
+    ///
     /// [`RangeError`].
     pub fn new(key: Option<&str>, prefix: Option<&str>, end: Option<&str>) -> Result<Self, RangeError> {
         match (key, prefix, end) {
@@ -63,13 +64,13 @@ impl KeyRange {
         &self.key
     }
 
-    /// The first one behind it; empty for a range of one key.
+    /// The first key after the range; empty for a range of one key.
     #[must_use]
     pub fn end(&self) -> &[u8] {
         &self.end
     }
 
-    /// As a configuration would say it: key, prefix, `range_end`.
+    /// The range as the values of the attributes `key`, `prefix` and `range_end`, in that order.
     #[must_use]
     pub fn to_attributes(&self) -> [Option<&[u8]>; 3] {
         let (key, end) = (Some(self.key.as_slice()), Some(self.end.as_slice()));
@@ -85,7 +86,7 @@ impl KeyRange {
     }
 }
 
-/// The first key behind all that begin so.
+/// The first key after all keys that begin with `prefix`.
 fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -25,83 +25,83 @@ fn a_prefix_has_the_same_range_end_as_in_etcd() {
 
 #[test]
 fn a_range_converts_back_to_its_attributes() {
-    let said = |key, prefix, end| {
+    let reports = |key, prefix, end| {
         KeyRange::new(key, prefix, end).map(|range| {
             range
                 .to_attributes()
                 .map(|part| part.map(|bytes| String::from_utf8_lossy(bytes).into_owned()))
         })
     };
-    assert_eq!(said(Some("a"), None, None), Ok([Some("a".into()), None, None]));
-    assert_eq!(said(None, Some(""), None), Ok([None, Some(String::new()), None]));
+    assert_eq!(reports(Some("a"), None, None), Ok([Some("a".into()), None, None]));
+    assert_eq!(reports(None, Some(""), None), Ok([None, Some(String::new()), None]));
     assert_eq!(
-        said(Some("a"), None, Some("c")),
+        reports(Some("a"), None, Some("c")),
         Ok([Some("a".into()), None, Some("c".into())])
     );
-    // The same range, written differently.
-    assert_eq!(said(Some("a"), None, Some("b")), Ok([None, Some("a".into()), None]));
-    assert_eq!(said(Some("b"), None, Some("a")), Err(RangeError::Empty("b".into())));
-    assert_eq!(said(Some("b"), Some("b"), None), Err(RangeError::NeedsKeyOrPrefix));
-    assert_eq!(said(None, None, None), Err(RangeError::NeedsKeyOrPrefix));
-    assert_eq!(said(None, Some("a"), Some("b")), Err(RangeError::RangeEndWithPrefix));
-    assert_eq!(said(Some(""), None, None), Err(RangeError::EmptyKey));
+    // Both spellings give the same range.
+    assert_eq!(reports(Some("a"), None, Some("b")), Ok([None, Some("a".into()), None]));
+    assert_eq!(reports(Some("b"), None, Some("a")), Err(RangeError::Empty("b".into())));
+    assert_eq!(reports(Some("b"), Some("b"), None), Err(RangeError::NeedsKeyOrPrefix));
+    assert_eq!(reports(None, None, None), Err(RangeError::NeedsKeyOrPrefix));
+    assert_eq!(reports(None, Some("a"), Some("b")), Err(RangeError::RangeEndWithPrefix));
+    assert_eq!(reports(Some(""), None, None), Err(RangeError::EmptyKey));
 }
 
 #[test]
 fn users_and_roles_created_by_others_are_not_changed() {
-    let wanted = Permissions::from([(prefix_range("/app/"), AccessLevel::Read)]);
+    let desired = Permissions::from([(prefix_range("/app/"), AccessLevel::Read)]);
     let theirs = Permissions::from([(prefix_range("/"), AccessLevel::ReadWrite)]);
     let refused = AccessRefusal::AlreadyExists("role", "app".into());
     assert_eq!(
-        calls_to_reconcile_role("app", &wanted, Some(&theirs), false),
+        calls_to_reconcile_role("app", &desired, Some(&theirs), false),
         Err(refused)
     );
     assert_eq!(
-        calls_to_reconcile_role("app", &wanted, Some(&theirs), true),
+        calls_to_reconcile_role("app", &desired, Some(&theirs), true),
         Ok(vec![
             AuthCall::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
             AuthCall::RevokePermission("app".into(), prefix_range("/")),
         ])
     );
-    let wanted = DesiredUser {
+    let desired = DesiredUser {
         name: "app".into(),
         roles: name_set(&["app"]),
         has_password: false,
         password_changed: false,
         password_may_be_stale: false,
     };
-    assert!(calls_to_reconcile_user(&wanted, Some(&name_set(&["other"])), false, true).is_err());
+    assert!(calls_to_reconcile_user(&desired, Some(&name_set(&["other"])), false, true).is_err());
     assert_eq!(
-        calls_to_reconcile_user(&wanted, Some(&name_set(&["app"])), false, true),
+        calls_to_reconcile_user(&desired, Some(&name_set(&["app"])), false, true),
         Ok(Vec::new())
     );
 }
 
 #[test]
 fn a_user_is_recreated_to_get_its_first_password() {
-    let wanted = DesiredUser {
+    let desired = DesiredUser {
         name: "app".into(),
         roles: name_set(&["app"]),
         has_password: true,
         password_changed: true,
         password_may_be_stale: false,
     };
-    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&[])), false, true).unwrap();
+    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&[])), false, true).unwrap();
     assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
-    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&["app"])), true, true).unwrap();
+    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["app"])), true, true).unwrap();
     assert_eq!(calls, [AuthCall::ChangePassword("app".into())]);
-    // In data of another time it may have been made without one.
-    let wanted = DesiredUser {
+    // In data from another time, the user may have been created without a password.
+    let desired = DesiredUser {
         password_changed: false,
         password_may_be_stale: true,
-        ..wanted
+        ..desired
     };
-    let calls = calls_to_reconcile_user(&wanted, Some(&name_set(&["old"])), true, true).unwrap();
+    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["old"])), true, true).unwrap();
     assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
     let root = DesiredUser {
         name: ROOT.into(),
         roles: name_set(&[ROOT]),
-        ..wanted
+        ..desired
     };
     let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).unwrap();
     assert_eq!(calls, [AuthCall::ChangePassword(ROOT.into())]);
@@ -176,10 +176,11 @@ fn any_permissions() -> impl Strategy<Value = Permissions> {
 }
 
 proptest! {
-    /// Cut off after any call, the next run ends where this one would have, and what was there and stays is never missing.
+    /// If a run is interrupted after any call, the next run reaches the same result, and a permission that stays is
+    /// never missing.
     #[test]
     fn a_role_converges_to_the_desired_permissions(
-        before in proptest::option::of(any_permissions()), wanted in any_permissions(), cut in 0_usize..8,
+        before in proptest::option::of(any_permissions()), desired in any_permissions(), cut in 0_usize..8,
     ) {
         let mut etcd = FakeEtcd::default();
         if let Some(before) = &before {
@@ -187,18 +188,18 @@ proptest! {
         }
         let observed = |etcd: &FakeEtcd| etcd.roles.get("app").cloned();
         let ours = before.is_some();
-        let unchanged: Permissions = before.iter().flatten().filter(|(range, access)| wanted.get(range) == Some(access))
+        let unchanged: Permissions = before.iter().flatten().filter(|(range, access)| desired.get(range) == Some(access))
             .map(|(range, access)| (range.clone(), *access)).collect();
-        for call in calls_to_reconcile_role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
+        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
             etcd.apply_call(call);
             let now = observed(&etcd).unwrap();
             prop_assert!(unchanged.iter().all(|(range, access)| now.get(range) == Some(access)));
         }
-        for call in calls_to_reconcile_role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap() {
+        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), ours).unwrap() {
             etcd.apply_call(&call);
         }
-        prop_assert_eq!(observed(&etcd), Some(wanted.clone()));
-        prop_assert_eq!(calls_to_reconcile_role("app", &wanted, Some(&wanted), true), Ok(Vec::new()));
+        prop_assert_eq!(observed(&etcd), Some(desired.clone()));
+        prop_assert_eq!(calls_to_reconcile_role("app", &desired, Some(&desired), true), Ok(Vec::new()));
     }
 
     #[test]
@@ -210,15 +211,15 @@ proptest! {
         if let Some(before) = &before {
             etcd.users.insert("app".into(), before.clone());
         }
-        let wanted = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_be_stale: false };
+        let desired = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_be_stale: false };
         let ours = before.is_some();
-        for call in calls_to_reconcile_user(&wanted, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
+        for call in calls_to_reconcile_user(&desired, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
             etcd.apply_call(call);
         }
-        for call in calls_to_reconcile_user(&wanted, etcd.users.get("app").cloned().as_ref(), ours, on).unwrap() {
+        for call in calls_to_reconcile_user(&desired, etcd.users.get("app").cloned().as_ref(), ours, on).unwrap() {
             etcd.apply_call(&call);
         }
-        prop_assert_eq!(etcd.users.get("app"), Some(&wanted.roles));
+        prop_assert_eq!(etcd.users.get("app"), Some(&desired.roles));
     }
 
     #[test]

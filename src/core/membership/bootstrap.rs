@@ -1,6 +1,5 @@
-//! Whether a cluster may be founded. A second cluster under the name of a first one is the worst that this
-//! provider could do, so everything that is not plainly clean is refused.
-//!
+//! Decides whether a cluster may be bootstrapped. A second cluster under the name of an existing one is the worst that
+//! this provider could do, so every server that is not plainly clean is refused.
 #![doc = include_str!("bootstrap.md")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,62 +11,65 @@ pub(super) use refusal::port_in_use_message;
 
 use super::quorum;
 
-/// The observed state of one founding server, before any change.
+/// The observed state of one server of a cluster that is to be bootstrapped, before any change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
-    /// It could not be observed; the text says why.
+    /// The server could not be observed; the text is the reason.
     Unreachable(String),
     Reachable(ServerContents),
 }
 
 impl ObservedServer {
-    /// `None` if it is not known whether the server has data.
+    /// The server's contents; `None` if it is unreachable or its data disk is not mounted, so that it is unknown
+    /// whether it has data.
     fn known_contents(&self) -> Option<&ServerContents> {
         match self {
-            ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_none() => Some(holding),
+            ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_none() => Some(contents),
             ObservedServer::Reachable(_) | ObservedServer::Unreachable(_) => None,
         }
     }
 }
 
-/// A reachable server's files of a cluster with this name.
+/// What a reachable server has of a cluster with this name: token, permit, data and markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerContents {
-    /// The token that is written down on the server, by an earlier run or by another cluster of this name.
+    /// The cluster token that is stored on the server, by an earlier run or by another cluster of this name.
     pub cluster_token: Option<String>,
-    /// The file with the token is there, and is empty or cut off.
+    /// Whether the token file exists, but is empty or truncated.
     pub token_file_is_damaged: bool,
-    /// It has a founding permit that was not used yet.
+    /// Whether the server has a bootstrap permit that was not used yet.
     pub has_bootstrap_permit: bool,
     /// The data directory that holds an etcd member's data, if one does.
     pub member_data_dir: Option<String>,
-    /// The servers that its member founds with or has founded with, if it is or was one of the founders.
+    /// The initial members that the server's bootstrap configuration lists; `None` unless its member is or was an
+    /// initial member.
     pub initial_members: Option<BTreeSet<String>>,
-    /// Its member was one of a quorum once, in the cluster with that token. The mark outlives the data.
+    /// Whether the server has the marker that its member was once part of a quorum, in the cluster with its token. The
+    /// marker outlives the data.
     pub has_bootstrapped_marker: bool,
-    /// Ports that the member needs and some other process has: port and process.
+    /// The ports that the member needs and another process uses, each with that process.
     pub ports_in_use: Vec<(u16, String)>,
-    /// A mount point for its data at which nothing is mounted.
+    /// A mount point for the member's data at which nothing is mounted.
     pub unmounted_mount_point: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapDecision {
-    /// Every server was reached and none holds data: leave a permit on each of these.
+    /// Every server was reached and none holds data: write a bootstrap permit on each of these servers.
     IssuePermits(Vec<String>),
-    /// Permits are in place or members hold data: nothing to decide any more.
+    /// Permits are in place or members hold data, so no permits are issued.
     AlreadyStarted,
-    /// Not allowed, for these reasons, a list for each server.
+    /// The bootstrap is refused, with the reasons for each server.
     Refused(BTreeMap<String, Vec<BootstrapRefusal>>),
 }
 
-/// Decides the founding of a new cluster: on all servers or on none.
+/// Decides whether a new cluster may be bootstrapped. Permits go to all servers or to none.
 pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>) -> BootstrapDecision {
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
-    for (name, seen) in servers {
-        let reasons = match seen {
+    for (name, observation) in servers {
+        let reasons = match observation {
             ObservedServer::Unreachable(why) => vec![BootstrapRefusal::Unreachable(why.clone())],
-            ObservedServer::Reachable(holding) => refusals_for_server(token, holding),
+            ObservedServer::Reachable(contents) => refusals_for_server(token, contents),
         };
         if !reasons.is_empty() {
             refused.insert(name.clone(), reasons);
@@ -80,36 +82,38 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>)
     }
 }
 
-/// Decides again for a cluster whose permits were issued before: an apply may have been interrupted anywhere. `founders` are the servers
-/// that they were issued for, `servers` those that are wanted, and `removed` the founders that are not among these.
+/// Decides on the bootstrap of a cluster whose permits were already issued, since an apply may have been interrupted
+/// anywhere. `initial_members` are the servers that the permits were issued for, `servers` the desired ones, and
+/// `removed` the initial members that are no longer desired.
 ///
-/// Permits are issued again only while no server holds data. They are good for exactly the servers that they were issued for, at the peer ports
-/// that these had then: members that start with different ones would be of different clusters. `other_ports`: whether any port has changed.
+/// Permits are issued again only while no server holds data. They are valid for exactly the servers and peer ports that
+/// they were issued for: members that start with different ones would form different clusters. `other_ports`: whether
+/// any peer port has changed.
 pub fn decide_resumed_bootstrap(
     token: &str,
-    founders: &BTreeSet<String>,
+    initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
     removed: &BTreeMap<String, ObservedServer>,
     other_ports: bool,
 ) -> BootstrapDecision {
     let mut all = servers.values().chain(removed.values());
-    if all.any(|seen| has_bootstrapped_marker_for(seen, token)) {
+    if all.any(|observation| has_bootstrapped_marker_for(observation, token)) {
         return BootstrapDecision::AlreadyStarted;
     }
-    if other_ports || !servers.keys().eq(founders) {
-        return decide_changed_bootstrap(token, founders, servers, removed);
+    if other_ports || !servers.keys().eq(initial_members) {
+        return decide_changed_bootstrap(token, initial_members, servers, removed);
     }
     let reached: BTreeMap<&String, &ServerContents> = servers
         .iter()
-        .filter_map(|(name, seen)| Some((name, seen.known_contents()?)))
+        .filter_map(|(name, observation)| Some((name, observation.known_contents()?)))
         .collect();
     let with_data = reached
         .values()
-        .filter(|holding| holding.member_data_dir.is_some())
+        .filter(|contents| contents.member_data_dir.is_some())
         .count();
     let stranded: Vec<&String> = reached
         .iter()
-        .filter(|(_, holding)| holding.member_data_dir.is_none() && !holding.has_bootstrap_permit)
+        .filter(|(_, contents)| contents.member_data_dir.is_none() && !contents.has_bootstrap_permit)
         .map(|(name, _)| *name)
         .collect();
     if stranded.is_empty() || with_data >= quorum(servers.len()) {
@@ -121,10 +125,10 @@ pub fn decide_resumed_bootstrap(
     // Permits that are still there may bring the quorum; only what can never come about is refused.
     let may_come = reached
         .values()
-        .filter(|holding| holding.member_data_dir.is_some() || holding.has_bootstrap_permit)
+        .filter(|contents| contents.member_data_dir.is_some() || contents.has_bootstrap_permit)
         .count();
-    let unreached = servers.len() - reached.len();
-    if may_come + unreached >= quorum(servers.len()) {
+    let unreachable = servers.len() - reached.len();
+    if may_come + unreachable >= quorum(servers.len()) {
         return BootstrapDecision::AlreadyStarted;
     }
     BootstrapDecision::Refused(
@@ -135,25 +139,27 @@ pub fn decide_resumed_bootstrap(
     )
 }
 
-/// Other servers are wanted than those that permits were issued for, or other peer ports.
+/// Decides on a bootstrap whose desired servers or peer ports differ from those that the permits were issued for.
 fn decide_changed_bootstrap(
     token: &str,
-    founders: &BTreeSet<String>,
+    initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
     removed: &BTreeMap<String, ObservedServer>,
 ) -> BootstrapDecision {
     let all = || servers.iter().chain(removed);
-    if initial_quorum_has_data(founders, all()) || is_bootstrapped_with_other_members(token, all()) {
+    if initial_quorum_has_data(initial_members, all()) || is_bootstrapped_with_other_members(token, all()) {
         return BootstrapDecision::AlreadyStarted;
     }
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     let mut held = Vec::new();
-    for (name, seen) in all() {
-        match seen {
+    for (name, observation) in all() {
+        match observation {
             ObservedServer::Unreachable(why) => {
                 drop(refused.insert(name.clone(), vec![BootstrapRefusal::Unreachable(why.clone())]))
             }
-            ObservedServer::Reachable(holding) if holding.member_data_dir.is_some() && founders.contains(name) => {
+            ObservedServer::Reachable(contents)
+                if contents.member_data_dir.is_some() && initial_members.contains(name) =>
+            {
                 held.push(name.clone())
             }
             ObservedServer::Reachable(ServerContents {
@@ -167,7 +173,7 @@ fn decide_changed_bootstrap(
     }
     let half = BootstrapRefusal::PartlyBootstrapped {
         started_count: held.len(),
-        initial_member_count: founders.len(),
+        initial_member_count: initial_members.len(),
     };
     refused.extend(held.into_iter().map(|name| (name, vec![half.clone()])));
     if refused.is_empty() {
@@ -177,70 +183,77 @@ fn decide_changed_bootstrap(
     }
 }
 
-/// Whether a quorum of the founders was seen to hold data. From then on the cluster lives by its member list.
+/// Whether a quorum of the initial members was observed to hold data. From then on, the member list defines the
+/// cluster.
 pub fn initial_quorum_has_data<'a>(
-    founders: &BTreeSet<String>,
-    seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
+    initial_members: &BTreeSet<String>,
+    observation: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
-    let with_data = seen.filter(|(name, seen)| {
-        founders.contains(*name)
-            && seen
+    let with_data = observation.filter(|(name, observation)| {
+        initial_members.contains(*name)
+            && observation
                 .known_contents()
-                .is_some_and(|holding| holding.member_data_dir.is_some())
+                .is_some_and(|contents| contents.member_data_dir.is_some())
     });
-    with_data.count() >= quorum(founders.len())
+    with_data.count() >= quorum(initial_members.len())
 }
 
-/// Whether a server has the mark that the cluster with this token was founded once. It is never founded again, whatever has become of its data.
-fn has_bootstrapped_marker_for(seen: &ObservedServer, token: &str) -> bool {
-    matches!(seen, ObservedServer::Reachable(holding) if holding.has_bootstrapped_marker && holding.cluster_token.as_ref().is_none_or(|own| own == token))
+/// Whether a server has the marker that the cluster with this token was bootstrapped. Such a cluster is never
+/// bootstrapped again, whatever has become of its data.
+fn has_bootstrapped_marker_for(observation: &ObservedServer, token: &str) -> bool {
+    matches!(observation, ObservedServer::Reachable(contents) if contents.has_bootstrapped_marker && contents.cluster_token.as_ref().is_none_or(|own| own == token))
 }
 
-/// Whether the cluster was founded, as far as its servers tell: `None` if the servers that were not reached could make the difference.
+/// Whether the servers show that the cluster was bootstrapped; `None` if that depends on servers that could not be
+/// observed.
 pub fn is_bootstrapped(
     token: &str,
-    founders: &BTreeSet<String>,
+    initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
 ) -> Option<bool> {
-    if initial_quorum_has_data(founders, servers.iter())
-        || servers.values().any(|seen| has_bootstrapped_marker_for(seen, token))
+    if initial_quorum_has_data(initial_members, servers.iter())
+        || servers
+            .values()
+            .any(|observation| has_bootstrapped_marker_for(observation, token))
     {
         return Some(true);
     }
-    let unreached = servers.values().any(|seen| seen.known_contents().is_none());
-    let without = founders.iter().any(|name| !servers.contains_key(name));
-    (!unreached && !without).then_some(false)
+    let unreachable = servers
+        .values()
+        .any(|observation| observation.known_contents().is_none());
+    let without = initial_members.iter().any(|name| !servers.contains_key(name));
+    (!unreachable && !without).then_some(false)
 }
 
-/// Whether a quorum of other founders than the state has was seen to hold data, by what they founded with: an earlier run has issued permits
-/// for them, and the state does not know of it.
+/// Whether the servers hold the data of a quorum of the initial members that their own files list. This detects a
+/// bootstrap by an earlier run, with initial members that the state does not know.
 fn is_bootstrapped_with_other_members<'a>(
     token: &str,
-    seen: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
+    observation: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
-    let ours = seen.filter_map(|(name, seen)| {
-        let holding = seen.known_contents()?;
-        let ours = holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token);
-        Some((name, holding.initial_members.as_ref().filter(|_| ours)?))
+    let ours = observation.filter_map(|(name, observation)| {
+        let contents = observation.known_contents()?;
+        let ours = contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token);
+        Some((name, contents.initial_members.as_ref().filter(|_| ours)?))
     });
     let ours: BTreeMap<&String, &BTreeSet<String>> = ours.collect();
-    ours.values().any(|founders| {
+    ours.values().any(|initial_members| {
         let started = ours
             .iter()
-            .filter(|(name, theirs)| founders.contains(**name) && *theirs == founders);
-        started.count() >= quorum(founders.len())
+            .filter(|(name, theirs)| initial_members.contains(**name) && *theirs == initial_members);
+        started.count() >= quorum(initial_members.len())
     })
 }
 
-fn refusals_for_server(token: &str, holding: &ServerContents) -> Vec<BootstrapRefusal> {
+fn refusals_for_server(token: &str, contents: &ServerContents) -> Vec<BootstrapRefusal> {
     let mut reasons = Vec::from_iter(
-        holding
+        contents
             .unmounted_mount_point
             .clone()
             .map(BootstrapRefusal::DataDiskUnmounted),
     );
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
-    match (&holding.cluster_token, &holding.member_data_dir) {
+    match (&contents.cluster_token, &contents.member_data_dir) {
         (Some(other), Some(_)) if other != token => reasons.push(BootstrapRefusal::OtherCluster(other.clone())),
         (Some(_), Some(directory)) => reasons.push(BootstrapRefusal::HasMemberData(directory.clone())),
         (None, Some(directory)) => reasons.push(BootstrapRefusal::HasUnknownClusterData(directory.clone())),
@@ -249,7 +262,7 @@ fn refusals_for_server(token: &str, holding: &ServerContents) -> Vec<BootstrapRe
     // With data there, the port is most likely the same member's: one reason is enough.
     if reasons.is_empty() {
         reasons.extend(
-            holding
+            contents
                 .ports_in_use
                 .iter()
                 .map(|(port, by)| BootstrapRefusal::PortInUse(*port, by.clone())),
@@ -267,10 +280,11 @@ mod tests {
         ObservedServer::Reachable(ServerContents::default())
     }
 
-    fn numbered_servers(seen: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
-        seen.into_iter()
+    fn numbered_servers(observation: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
+        observation
+            .into_iter()
             .enumerate()
-            .map(|(number, seen)| (format!("s{number}"), seen))
+            .map(|(number, observation)| (format!("s{number}"), observation))
             .collect()
     }
 
@@ -316,18 +330,32 @@ mod tests {
         assert!(matches!(decision, BootstrapDecision::IssuePermits(names) if names.len() == 3));
     }
 
-    /// With as many founders, of which those are removed that nothing is seen of.
-    fn resumed_decision(founders: usize, seen: Vec<ObservedServer>) -> BootstrapDecision {
-        let founders = (0..founders).map(|number| format!("s{number}")).collect();
-        decide_resumed_bootstrap("t", &founders, &numbered_servers(seen), &BTreeMap::new(), false)
+    /// The decision for a resumed bootstrap with this number of initial members. Those without an observation count as
+    /// removed.
+    fn resumed_decision(initial_members: usize, observation: Vec<ObservedServer>) -> BootstrapDecision {
+        let initial_members = (0..initial_members).map(|number| format!("s{number}")).collect();
+        decide_resumed_bootstrap(
+            "t",
+            &initial_members,
+            &numbered_servers(observation),
+            &BTreeMap::new(),
+            false,
+        )
     }
 
-    /// A member's peer URL is a part of what makes the ID of a cluster.
+    /// The cluster ID is computed from the members' peer URLs, so other ports would give another cluster.
     #[test]
     fn changed_peer_ports_bootstrap_no_second_cluster() {
-        let founders: BTreeSet<String> = (0..3).map(|number| format!("s{number}")).collect();
-        let at_other_ports =
-            |seen| decide_resumed_bootstrap("t", &founders, &numbered_servers(seen), &BTreeMap::new(), true);
+        let initial_members: BTreeSet<String> = (0..3).map(|number| format!("s{number}")).collect();
+        let at_other_ports = |observation| {
+            decide_resumed_bootstrap(
+                "t",
+                &initial_members,
+                &numbered_servers(observation),
+                &BTreeMap::new(),
+                true,
+            )
+        };
         assert!(matches!(
             at_other_ports(vec![clean_server(), clean_server(), clean_server()]),
             BootstrapDecision::IssuePermits(_)
@@ -374,26 +402,31 @@ mod tests {
             matches!(none, BootstrapDecision::IssuePermits(names) if names.len() == 2),
             "no founder has started"
         );
-        let founders = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
+        let initial_members = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
         let removed = BTreeMap::from([("s9".to_owned(), ObservedServer::Unreachable("gone".to_owned()))]);
-        let unknown =
-            decide_resumed_bootstrap("t", &founders, &numbered_servers(vec![clean_server()]), &removed, false);
+        let unknown = decide_resumed_bootstrap(
+            "t",
+            &initial_members,
+            &numbered_servers(vec![clean_server()]),
+            &removed,
+            false,
+        );
         assert!(matches!(unknown, BootstrapDecision::Refused(reasons) if reasons.contains_key("s9")));
     }
 
     #[test]
     fn a_bootstrap_by_another_runs_permits_is_detected() {
-        let founded_with = |token: &str, founders: &[&str]| {
+        let bootstrapped_with = |token: &str, initial_members: &[&str]| {
             ObservedServer::Reachable(ServerContents {
                 cluster_token: Some(token.into()),
                 member_data_dir: Some("/var/lib/etcd/main".into()),
-                initial_members: Some(founders.iter().map(|name| (*name).to_owned()).collect()),
+                initial_members: Some(initial_members.iter().map(|name| (*name).to_owned()).collect()),
                 ..ServerContents::default()
             })
         };
-        // The state has five founders. Two of them can be a cluster of two, or the first ones of five.
-        let of_two = || founded_with("t", &["s0", "s1"]);
-        let of_five = || founded_with("t", &["s0", "s1", "s2", "s3", "s4"]);
+        // The state has five initial members. Two of them can be a cluster of two, or the first two of five.
+        let of_two = || bootstrapped_with("t", &["s0", "s1"]);
+        let of_five = || bootstrapped_with("t", &["s0", "s1", "s2", "s3", "s4"]);
         assert_eq!(
             resumed_decision(5, vec![of_two(), of_two()]),
             BootstrapDecision::AlreadyStarted
@@ -407,7 +440,7 @@ mod tests {
             vec![of_two(), of_five()],
             vec![of_two(), clean_server()],
             vec![server_with_data(), server_with_data()],
-            vec![of_two(), founded_with("other", &["s0", "s1"])],
+            vec![of_two(), bootstrapped_with("other", &["s0", "s1"])],
         ] {
             assert!(
                 matches!(resumed_decision(5, half.clone()), BootstrapDecision::Refused(_)),
@@ -425,7 +458,7 @@ mod tests {
                 ..ServerContents::default()
             })
         };
-        // All data is gone, and one server has the mark.
+        // All data is gone, and one server has the marker.
         assert_eq!(
             resumed_decision(3, vec![clean_server(), marked("t"), clean_server()]),
             BootstrapDecision::AlreadyStarted
@@ -475,9 +508,9 @@ mod tests {
     #[test]
     fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
         let gone = || ObservedServer::Unreachable("gone".to_owned());
-        let of = |seen: Vec<ObservedServer>| {
-            let founders = (0..3).map(|number| format!("s{number}")).collect();
-            is_bootstrapped("t", &founders, &numbered_servers(seen))
+        let of = |observation: Vec<ObservedServer>| {
+            let initial_members = (0..3).map(|number| format!("s{number}")).collect();
+            is_bootstrapped("t", &initial_members, &numbered_servers(observation))
         };
         assert_eq!(of(vec![server_with_data(), server_with_data(), gone()]), Some(true));
         assert_eq!(of(vec![server_with_data(), clean_server(), gone()]), None);
@@ -486,20 +519,20 @@ mod tests {
             of(vec![server_with_data(), clean_server(), clean_server()]),
             Some(false)
         );
-        // A founder has left the map.
+        // An initial member was removed from `servers`.
         assert_eq!(of(vec![clean_server(), clean_server()]), None);
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
         let cluster_token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
         let any = any::<bool>;
-        let holding = (cluster_token, any(), any(), any(), any()).prop_map(
-            |(cluster_token, has_bootstrap_permit, data, founded, port)| {
+        let contents = (cluster_token, any(), any(), any(), any()).prop_map(
+            |(cluster_token, has_bootstrap_permit, data, bootstrapped, port)| {
                 ObservedServer::Reachable(ServerContents {
                     cluster_token,
                     has_bootstrap_permit,
                     member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
-                    initial_members: founded.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
+                    initial_members: bootstrapped.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
                     has_bootstrapped_marker: false,
                     ports_in_use: if port {
                         vec![(2380, "nginx".to_owned())]
@@ -510,25 +543,25 @@ mod tests {
                 })
             },
         );
-        prop_oneof![1 => Just(ObservedServer::Unreachable("gone".to_owned())), 6 => holding]
+        prop_oneof![1 => Just(ObservedServer::Unreachable("gone".to_owned())), 6 => contents]
     }
 
     proptest! {
         #[test]
         fn permits_are_never_issued_where_one_server_is_unknown_or_holds_data(
-            seen in prop::collection::vec(any_observed_server(), 1..9), again in any::<bool>(), before in 1usize..9,
+            observation in prop::collection::vec(any_observed_server(), 1..9), again in any::<bool>(), before in 1usize..9,
             gone in prop::collection::vec(any_observed_server(), 0..3),
         ) {
-            let servers = numbered_servers(seen);
-            let gone = gone.into_iter().zip(20..).map(|(seen, number)| (format!("s{number}"), seen)).collect();
-            let founders = (0..before).map(|number| format!("s{number}")).chain(BTreeMap::keys(&gone).cloned()).collect();
+            let servers = numbered_servers(observation);
+            let gone = gone.into_iter().zip(20..).map(|(observation, number)| (format!("s{number}"), observation)).collect();
+            let initial_members = (0..before).map(|number| format!("s{number}")).chain(BTreeMap::keys(&gone).cloned()).collect();
             let decision = if again {
-                decide_resumed_bootstrap("t", &founders, &servers, &gone, false)
+                decide_resumed_bootstrap("t", &initial_members, &servers, &gone, false)
             } else {
                 decide_bootstrap("t", &servers)
             };
             let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
-            let clean = looked_at.all(|seen| matches!(seen, ObservedServer::Reachable(holding) if holding.member_data_dir.is_none()));
+            let clean = looked_at.all(|observation| matches!(observation, ObservedServer::Reachable(contents) if contents.member_data_dir.is_none()));
             match decision {
                 BootstrapDecision::IssuePermits(names) => {
                     prop_assert!(clean);

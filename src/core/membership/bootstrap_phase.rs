@@ -1,103 +1,105 @@
-//! What the state remembers of a cluster's founding. The marks on the servers go with their machines, so the state has to outlive them: a cluster
-//! that had a quorum is never founded again.
+//! What the state remembers of a cluster's bootstrap. The markers on the servers disappear with their machines, so the
+//! state has to outlive them: a cluster that had a quorum is never bootstrapped again.
 //!
-//! The create of a cluster ends before its members start. So `Prepared` does not say that there never was a quorum. It only stays while enough
-//! servers can testify to that.
+//! The create of a cluster ends before its members start. So `PermitsIssued` does not mean that there never was a
+//! quorum. That phase is kept only while enough servers prove it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bootstrap::{self, BootstrapDecision};
 use super::{k3s, quorum};
 
-/// The attribute `founding`.
+/// How far a cluster's bootstrap has come. The state stores it in the attribute `founding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapPhase {
-    /// The permits were issued. Members may have used them since.
+    /// The bootstrap permits were issued. Members may have used them since.
     PermitsIssued,
     /// There never was a quorum, and new permits are needed.
     NeedsNewPermits,
-    /// There was a quorum, or nothing can show that there was none.
+    /// The cluster had a quorum, or nothing can show that it never had one.
     Bootstrapped,
 }
 
-/// What a refresh concludes from the state and the servers.
+/// What a refresh concludes about a cluster's bootstrap, from the state and the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefreshedBootstrapState {
     pub phase: BootstrapPhase,
-    /// Whether the cluster was founded. `None` if servers that were not reached could make the difference.
+    /// Whether the cluster was bootstrapped; `None` if that depends on unreachable servers.
     pub is_bootstrapped: Option<bool>,
-    /// It was founded, all servers were reached, and none has data.
+    /// Whether the cluster was bootstrapped, all servers were reached, and none has data.
     pub all_data_is_lost: bool,
 }
 
 impl BootstrapPhase {
-    /// The refresh of an etcd cluster.
+    /// Updates the bootstrap phase of an etcd cluster from its observed servers.
     #[must_use]
     pub fn refresh_etcd(
         self,
         token: &str,
-        founders: &BTreeSet<String>,
+        initial_members: &BTreeSet<String>,
         servers: &BTreeMap<String, bootstrap::ObservedServer>,
     ) -> RefreshedBootstrapState {
-        let forgotten = self == Self::PermitsIssued && may_have_had_quorum(token, founders, servers.iter());
-        let founded = forgotten
+        let forgotten = self == Self::PermitsIssued && may_have_had_quorum(token, initial_members, servers.iter());
+        let bootstrapped = forgotten
             .then_some(true)
-            .or_else(|| bootstrap::is_bootstrapped(token, founders, servers));
-        let again = bootstrap::decide_resumed_bootstrap(token, founders, servers, &BTreeMap::new(), false);
-        let empty = |seen: &bootstrap::ObservedServer| matches!(seen, bootstrap::ObservedServer::Reachable(one) if one.member_data_dir.is_none() && one.unmounted_mount_point.is_none());
+            .or_else(|| bootstrap::is_bootstrapped(token, initial_members, servers));
+        let again = bootstrap::decide_resumed_bootstrap(token, initial_members, servers, &BTreeMap::new(), false);
+        let empty = |observation: &bootstrap::ObservedServer| matches!(observation, bootstrap::ObservedServer::Reachable(one) if one.member_data_dir.is_none() && one.unmounted_mount_point.is_none());
         self.advance(
-            founded,
+            bootstrapped,
             matches!(again, BootstrapDecision::IssuePermits(_)),
             servers.values().all(empty),
         )
     }
 
-    /// The refresh of a k3s cluster. Any one server may have founded it.
+    /// Updates the bootstrap phase of a k3s cluster from its observed servers. Any one server may have bootstrapped it.
     #[must_use]
     pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::ObservedServer>) -> RefreshedBootstrapState {
         let stranded = k3s::bootstrap_permit_is_lost(servers);
-        let blank = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.cluster_id.as_deref() != Some(id));
+        let blank = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.cluster_id.as_deref() != Some(id));
         // The next update gives a new machine the ID. So this can't wait until all servers are reached.
-        let has_permit = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.has_bootstrap_permit);
-        let is_unreached = |seen: &k3s::ObservedServer| !matches!(seen, k3s::ObservedServer::Reachable(_));
-        let may_be_used = stranded || (servers.values().any(is_unreached) && !servers.values().any(has_permit));
+        let has_permit = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.has_bootstrap_permit);
+        let is_unreachable =
+            |observation: &k3s::ObservedServer| !matches!(observation, k3s::ObservedServer::Reachable(_));
+        let may_be_used = stranded || (servers.values().any(is_unreachable) && !servers.values().any(has_permit));
         let forgotten = self == Self::PermitsIssued && may_be_used && servers.values().any(blank);
-        let founded = forgotten.then_some(true).or_else(|| k3s::is_bootstrapped(servers));
-        let empty = |seen: &k3s::ObservedServer| matches!(seen, k3s::ObservedServer::Reachable(one) if one.data == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
-        self.advance(founded, stranded, servers.values().all(empty))
+        let bootstrapped = forgotten.then_some(true).or_else(|| k3s::is_bootstrapped(servers));
+        let empty = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.data == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
+        self.advance(bootstrapped, stranded, servers.values().all(empty))
     }
 
-    fn advance(self, founded: Option<bool>, needs_permits: bool, no_data: bool) -> RefreshedBootstrapState {
-        let phase = match (self, founded) {
+    fn advance(self, bootstrapped: Option<bool>, needs_permits: bool, no_data: bool) -> RefreshedBootstrapState {
+        let phase = match (self, bootstrapped) {
             (Self::Bootstrapped, _) | (_, Some(true)) => Self::Bootstrapped,
             _ if needs_permits => Self::NeedsNewPermits,
             (phase, None) => phase,
             (_, Some(false)) => Self::PermitsIssued,
         };
-        let is_founded = phase == Self::Bootstrapped;
+        let is_bootstrapped = phase == Self::Bootstrapped;
         RefreshedBootstrapState {
             phase,
-            is_bootstrapped: is_founded.then_some(true).or(founded),
-            all_data_is_lost: is_founded && no_data,
+            is_bootstrapped: is_bootstrapped.then_some(true).or(bootstrapped),
+            all_data_is_lost: is_bootstrapped && no_data,
         }
     }
 }
 
-/// Whether a quorum of the founders, who all got a permit, has data or has forgotten the cluster. A machine that was installed again may have had data.
+/// Whether a quorum of the initial members, which all got a permit, has data or has lost both token and permit. A
+/// machine that was reinstalled may have had data.
 pub fn may_have_had_quorum<'a>(
     token: &str,
-    founders: &BTreeSet<String>,
+    initial_members: &BTreeSet<String>,
     servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,
 ) -> bool {
-    let may_have_voted = servers.filter(|(name, seen)| match seen {
-        bootstrap::ObservedServer::Reachable(one) if founders.contains(*name) => {
+    let may_have_voted = servers.filter(|(name, observation)| match observation {
+        bootstrap::ObservedServer::Reachable(one) if initial_members.contains(*name) => {
             // An empty token is a damaged file, which a new machine does not have.
             let remembers = one.cluster_token.as_deref() == Some(token) || one.token_file_is_damaged;
             one.member_data_dir.is_some() || !(remembers || one.has_bootstrap_permit)
         }
         _ => false,
     });
-    may_have_voted.count() >= quorum(founders.len())
+    may_have_voted.count() >= quorum(initial_members.len())
 }
 
 #[cfg(test)]
@@ -114,11 +116,14 @@ mod tests {
         })
     }
 
-    fn phase_and_loss_after_refresh(phase: BootstrapPhase, seen: [&ObservedServer; 3]) -> (BootstrapPhase, bool) {
+    fn phase_and_loss_after_refresh(
+        phase: BootstrapPhase,
+        observation: [&ObservedServer; 3],
+    ) -> (BootstrapPhase, bool) {
         let servers: BTreeMap<String, ObservedServer> = ["a", "b", "c"]
             .map(str::to_owned)
             .into_iter()
-            .zip(seen.map(ObservedServer::clone))
+            .zip(observation.map(ObservedServer::clone))
             .collect();
         let refreshed = phase.refresh_etcd("t", &servers.keys().cloned().collect(), &servers);
         (refreshed.phase, refreshed.all_data_is_lost)

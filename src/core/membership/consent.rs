@@ -22,12 +22,13 @@ fn join_names_or(names: &BTreeSet<String>, none: &str) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// The text that confirms a rollback. It names the cluster that is given up by its token, so it confirms no later rollback.
+/// The text that a user must write to confirm a rollback. It has the token of the cluster that is discarded, so it
+/// confirms no later rollback.
 pub fn rollback_acknowledgement(cluster: &str, token: &str) -> String {
     format!("Roll back {cluster} to the snapshot, and lose all later writes of the cluster with the token {token}")
 }
 
-/// The token that `text` gives up, if it confirms a rollback of this cluster.
+/// The cluster token that `text` names, if `text` confirms a rollback of this cluster.
 pub fn acknowledged_rollback_token<'a>(text: &'a str, cluster: &str) -> Option<&'a str> {
     let token = text.strip_prefix(&rollback_acknowledgement(cluster, ""));
     token.filter(|token| !token.is_empty())

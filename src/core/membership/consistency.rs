@@ -1,7 +1,8 @@
 //! Whether the voters hold the same data, and which changes are safe while they don't.
 //!
-//! etcd compares a member's data with its peers' at each start, and ends the member that starts, good or not. A member that joins copies the leader's
-//! data. So a restart, a join or a removal can turn one damaged member into a damaged majority.
+//! etcd compares a member's data with its peers' at each start, and ends the member that starts, good or not. A member
+//! that joins copies the leader's data. So a restart, a join or a removal can turn one damaged member into a damaged
+//! majority.
 
 mod messages;
 
@@ -11,15 +12,16 @@ use super::quorum;
 
 pub use messages::TRUSTED_MEMBER_VARIABLE;
 
-/// How far a member has come, by its status.
+/// A member's applied raft index and key-value revision, from its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
     pub applied_index: u64,
     pub revision: i64,
 }
 
-/// Whether a member lacks more revisions than log entries, of which each makes one revision at most. Even a quiet cluster's log grows between two
-/// statuses, since a request for the alarms is an entry. A status does not read both numbers at one instant, so this is no proof.
+/// Whether the members' data may differ: one member lags by more revisions than log entries, although an entry makes at
+/// most one revision. Even a quiet cluster's log grows between two statuses, since a request for the alarms is an
+/// entry. A status does not read both numbers at one instant, so this is no proof.
 pub fn progress_suggests_divergence(positions: &[MemberProgress]) -> bool {
     let lags = |one: &MemberProgress, other: &MemberProgress| {
         one.revision
@@ -31,53 +33,54 @@ pub fn progress_suggests_divergence(positions: &[MemberProgress]) -> bool {
         .any(|one| positions.iter().any(|other| lags(one, other)))
 }
 
-/// A hash of a member's keys up to the revision that all were asked for.
+/// A hash of a member's keys, up to a revision that is the same in the queries of all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValueHash {
-    /// Releases of etcd hash deleted keys in different ways.
+    /// The member's etcd version. Releases hash deleted keys in different ways, so only hashes of one version are
+    /// comparable.
     pub etcd_version: String,
     pub compact_revision: i64,
     pub value: u32,
 }
 
-/// The answers of one voter.
+/// One voter's responses to the queries that compare the members' data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterDataSample {
     pub member_id: u64,
     pub server: String,
-    /// The revision of a linearizable read, if it is lower than one that a member had reported before that read. The member has skipped writes then.
+    /// The revision of a linearizable read on this member, if it is lower than one that any member had reported before
+    /// that read. This member has skipped writes then.
     pub stale_revision: Option<i64>,
     pub hash: Option<KeyValueHash>,
 }
 
-/// Voters with the same data.
+/// A group of voters that hold the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgreeingVoters {
-    /// Their servers, by the IDs of their members.
     pub servers_by_member_id: BTreeMap<u64, String>,
     pub stale_revision: Option<i64>,
 }
 
-/// The cluster that is compared.
+/// The cluster whose members' data is compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ComparedCluster {
     pub name: String,
     pub is_k3s: bool,
-    /// All voters, also those that do not answer.
+    /// The number of all voters, including those that do not respond.
     pub voter_count: usize,
     /// The server whose data the user has declared to be right.
     pub trusted_server: Option<String>,
 }
 
-/// Voters that hold different data.
+/// The finding that a cluster's voters hold different data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDivergence {
     cluster: ComparedCluster,
-    /// At least two, the largest first.
+    /// The groups of voters with equal data: at least two, the largest first.
     groups: Vec<AgreeingVoters>,
 }
 
-/// `None` if the readings agree, or can't be compared.
+/// Groups the voters by their data. Returns `None` if the samples agree, or can't be compared.
 pub fn find_divergence(cluster: ComparedCluster, readings: &[VoterDataSample]) -> Option<DataDivergence> {
     let by_revision = group_samples_by(readings.iter().collect(), |one| one.stale_revision);
     let group = |readings: Vec<&VoterDataSample>| AgreeingVoters {
@@ -100,7 +103,8 @@ fn group_samples_by<'a, K: Ord>(
     groups.into_values().collect()
 }
 
-/// Hashes count only beside those of the same version and compaction. If such hashes differ, the other members are on no side.
+/// Splits samples into groups of equal hashes. Only hashes of the same etcd version and compact revision are compared.
+/// If such hashes differ, the members whose hashes are not comparable are in no group.
 fn split_by_hash(readings: Vec<&VoterDataSample>) -> Vec<Vec<&VoterDataSample>> {
     let hashed = readings.iter().copied().filter(|one| one.hash.is_some()).collect();
     let comparable = group_samples_by(hashed, |one| {
@@ -121,7 +125,7 @@ impl AgreeingVoters {
 }
 
 impl DataDivergence {
-    /// The group whose data counts: the one that the user trusts, or else a majority of all voters.
+    /// The group whose data is taken as correct: the one that the user trusts, or else a majority of all voters.
     fn trusted_or_majority_group(&self) -> Option<&AgreeingVoters> {
         let trusted = self.cluster.trusted_server.as_deref();
         let chosen = trusted.and_then(|server| self.groups.iter().find(|group| group.contains_server(server)));
@@ -145,7 +149,7 @@ impl DataDivergence {
             .collect()
     }
 
-    /// Whether a majority or the user says which data counts.
+    /// Whether a majority or the user's choice determines which data is correct.
     pub fn correct_group_is_known(&self) -> bool {
         self.trusted_or_majority_group().is_some()
     }
@@ -155,13 +159,14 @@ impl DataDivergence {
         server.is_some_and(|server| self.suspect_servers().contains(&server.as_str()))
     }
 
-    /// Whether the member list still has members of two groups.
+    /// Whether the member list still has members of two groups with different data. `has` tests whether an ID is
+    /// listed.
     pub fn persists_in_member_list(&self, has: impl Fn(u64) -> bool) -> bool {
         let is_listed = |group: &&AgreeingVoters| group.servers_by_member_id.keys().any(|id| has(*id));
         self.groups.iter().filter(is_listed).count() > 1
     }
 
-    /// A member may leave if its data is not needed to outvote the others.
+    /// Whether the member with this ID may be removed, because its data is not needed to outvote the others.
     pub fn allows_removal(&self, id: u64) -> bool {
         match self.trusted_or_majority_group() {
             Some(right) => !right.servers_by_member_id.contains_key(&id),
@@ -172,7 +177,8 @@ impl DataDivergence {
         }
     }
 
-    /// The successor of a suspect may join while a member with the right data leads.
+    /// Whether a new member may join on `server`: it has to replace a suspect, while a member with the correct data
+    /// leads.
     pub fn allows_join(&self, server: &str, leader: Option<u64>) -> bool {
         let leads =
             |right: &AgreeingVoters| leader.is_some_and(|leader| right.servers_by_member_id.contains_key(&leader));

@@ -1,4 +1,4 @@
-//! Damage to one member's data. PURE.
+//! Detects and describes damage to one member's data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,27 +6,23 @@ use std::fmt;
 /// A kind of damage to a member's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDamage {
-    /// bbolt, or the reader of the write-ahead log, gave up on a file.
+    /// bbolt, or the reader of the write-ahead log, can't read one of the member's files.
     CorruptFiles,
-    /// It has told the cluster more than its data holds, as after a machine was set back to an older image
-    /// (raft, `log.go`: `tocommit … is out of range`).
+    /// The member has acknowledged more log entries than its data holds, as after a machine was reverted to an older
+    /// image (raft, `log.go`: `tocommit … is out of range`).
     OlderThanAcknowledged,
-    /// etcd's check at its start found other data on a peer. Either side may be the damaged one.
+    /// etcd's corruption check at the member's start found different data on a peer. Either side may be the damaged
+    /// one.
     InconsistentWithPeers,
-    /// It is the data of another server's member. etcd takes its ID from its data, so two processes have one ID.
-    CopiedFromOtherServer {
-        /// The other server.
-        source_server: String,
-    },
-    /// It does not run, and another server runs as this member, with a copy of its data, which is newer now.
-    CopyRunsElsewhere {
-        /// The other server.
-        copy_server: String,
-    },
+    /// The data belongs to another server's member. etcd takes its ID from its data, so two processes have one ID.
+    CopiedFromOtherServer { source_server: String },
+    /// The member is stopped, and another server runs under its ID with a copy of its data, which has become the newer
+    /// one.
+    CopyRunsElsewhere { copy_server: String },
 }
 
 impl DataDamage {
-    /// A stable name of the kind.
+    /// A stable identifier for this kind of damage.
     pub fn code(&self) -> &'static str {
         match self {
             Self::CorruptFiles => "files",
@@ -37,7 +33,7 @@ impl DataDamage {
         }
     }
 
-    /// The damage that this code from the member's log means.
+    /// Parses the code of a damage that was detected in the member's log; `None` for any other code.
     pub fn from_log_code(code: &str) -> Option<Self> {
         [
             Self::CorruptFiles,
@@ -75,14 +71,16 @@ impl fmt::Display for DataDamage {
     }
 }
 
-/// Detects data that was copied from another server. `id` comes from the server's etcd or its data; `names` maps member IDs to servers.
+/// Detects data that was copied from another server. `id` comes from the server's etcd or its data; `names` maps member
+/// IDs to servers.
 pub fn detect_copied_data(server: &str, id: u64, names: &BTreeMap<u64, String>) -> Option<DataDamage> {
     let source_server = names.get(&id).filter(|name| *name != server)?.clone();
     Some(DataDamage::CopiedFromOtherServer { source_server })
 }
 
-/// Finds the damage of a member's data, by the member list of a quorum. `own` is the ID that the list has for it, and `data_id` the one
-/// that its data says; `copies` has the servers that answer as another one, with the IDs that they answer with.
+/// Detects copied data by comparing IDs with the member list that a quorum confirmed. `own` is the member's ID in that
+/// list, and `data_id` the ID in its data. `copies` has the servers that respond as another server's member, with the
+/// IDs that they report.
 pub fn detect_damage_by_member_list(
     (server, runs): (&str, bool),
     data_id: Option<u64>,
@@ -95,7 +93,8 @@ pub fn detect_damage_by_member_list(
     other.or_else(|| detect_copy_running_elsewhere(server, own, copies).filter(|_| !runs))
 }
 
-/// The server that runs as the member with this ID while that one does not run, by the servers that answer as another one and the IDs that they answer with.
+/// Detects another server that runs as the member with this ID. `copies` has the servers that respond as another
+/// server's member, with the IDs that they report.
 pub fn detect_copy_running_elsewhere(
     server: &str,
     id: Option<u64>,

@@ -1,4 +1,4 @@
-//! Judges a cluster's health: its quorum, the failures that it tolerates, and its problems.
+//! Evaluates a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
 mod messages;
 mod stall;
@@ -10,61 +10,62 @@ use super::{ObservedVoters, quorum};
 
 pub use stall::WriteStall;
 
-/// etcd itself warns from here on (`rafthttp/probing_status.go`): leases and certificates depend on clocks.
+/// The clock difference above which a problem is reported. etcd warns at the same value (`rafthttp/probing_status.go`):
+/// leases and certificates depend on clocks.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
-/// At the quota etcd refuses writes.
+/// The share of its quota from which a database is reported as nearly full. At the quota etcd refuses writes.
 const NEARLY_FULL_PERCENT: u64 = 80;
-/// An apply renews certificates long before; one that is so near its end was forgotten.
+/// A certificate that expires in fewer days than this is reported. An apply would have renewed it much earlier.
 const CERTIFICATE_EXPIRY_WARNING_DAYS: i64 = 14;
 
-/// Fewer synchronous writes than this say nothing.
+/// The fewest synchronous writes from which a disk's speed is evaluated.
 const MIN_FSYNC_SAMPLES: u64 = 3;
-/// An election timeout of so many round trips was stable for half an hour, on a line that loses packets too (docs/guides/latency.md). Below
-/// that one packet that is late starts an election.
+/// The fewest round trips that an election timeout has to span. This value was stable for half an hour, even with
+/// packet loss (docs/guides/latency.md). Below it, one late packet starts an election.
 const MIN_ROUND_TRIPS_PER_ELECTION: f64 = 6.0;
-/// A line that loses more is poor; the preflight warns earlier.
+/// The packet loss from which a path is reported as a problem. The preflight warns at a lower value.
 const PACKET_LOSS_PROBLEM_PERCENT: f64 = 1.0;
-/// Fewer packets than this say nothing: one that was lost in a short outage was sent again many times.
+/// The fewest sent packets from which a loss rate is computed. With fewer, one packet that was retransmitted many times
+/// in a short outage would distort it.
 const MIN_PACKET_SAMPLES: u64 = 500;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedMemberHealth {
     pub network: String,
-    /// Whether other networks reach it only through a server that is not so.
+    /// Whether other networks reach the server only through a relay.
     pub outbound_only: bool,
-    /// Whether the server was reached; if not, why.
+    /// Why the server could not be reached; `None` if it was.
     pub unreachable_reason: Option<String>,
-    /// The state of its service if that does not run, such as `failed`.
+    /// The state of the member's service, such as `failed`; `None` if the service runs.
     pub inactive_service_state: Option<String>,
-    /// The command that prints the log of its service.
+    /// The command that prints the log of the member's service.
     pub log_command: String,
-    /// The command that stops its service.
+    /// The command that stops the member's service.
     pub stop_command: String,
-    /// Why etcd does not answer, or takes part in no quorum.
+    /// Why etcd does not respond, or takes part in no quorum; `None` if it is healthy.
     pub unhealthy_reason: Option<String>,
-    /// Whether reads through it pass, and writes do not.
+    /// Whether reads through this member succeed while writes do not.
     pub writes_are_stalled: bool,
-    /// Its ID in the member list.
     pub member_id: Option<u64>,
-    /// Its role in the member list; `None` if no member could be asked.
+    /// The member's role in the member list; `None` if no member could be queried.
     pub role: Option<MemberRole>,
-    /// The ID of the leader that it knows.
+    /// The ID of the leader that this member reports.
     pub leader_id: Option<u64>,
-    /// Ports of its member that another process has, and which.
+    /// The member's ports that another process uses, each with that process.
     pub ports_in_use: Vec<(u16, String)>,
-    /// The election timeout that it has, in ms.
     pub election_timeout_ms: Option<u32>,
-    /// Synchronous writes to its disk.
+    /// Statistics of the member's synchronous writes to its disk.
     pub fsyncs: Option<FsyncStats>,
-    /// Its alarms, `NOSPACE` or `CORRUPT`.
+    /// The member's alarms, `NOSPACE` or `CORRUPT`.
     pub alarms: BTreeSet<String>,
-    /// Bytes in its backend, and how many it may have.
+    /// The size of the member's database and its quota, both in bytes.
     pub db_size_and_quota: Option<(u64, u64)>,
-    /// Its server's clock minus ours in milliseconds, and how much of that may be wrong.
+    /// The server's clock minus that of the machine that runs Terraform, and the uncertainty of this offset, both in
+    /// ms.
     pub clock_offset_ms: Option<(i64, i64)>,
-    /// The days until each certificate ends, by kind; negative after that.
+    /// The days until each certificate expires, by kind; negative once it has expired.
     pub days_to_certificate_expiry: BTreeMap<String, i64>,
-    /// Why its server takes no snapshots by itself, where it is to.
+    /// Why the server's scheduled snapshots fail, if it has a schedule and they do.
     pub scheduled_snapshot_error: Option<String>,
 }
 
@@ -72,12 +73,12 @@ pub struct ObservedMemberHealth {
 pub struct FsyncStats {
     pub count: u64,
     pub mean_ms: f64,
-    /// How many of them took more than 64 ms.
+    /// How many of the writes took more than 64 ms.
     pub slow_count: u64,
 }
 
 impl FsyncStats {
-    /// Whether they are enough to say anything.
+    /// Whether there were enough writes to evaluate the disk's speed.
     pub fn has_enough_samples(&self) -> bool {
         self.count >= MIN_FSYNC_SAMPLES
     }
@@ -97,37 +98,37 @@ impl From<(u64, f64, u64)> for FsyncStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberRole {
     Voter,
-    /// It is to vote one day.
+    /// The member receives the log, and does not vote yet.
     Learner,
-    /// The member list doesn't have it.
+    /// The member is not in the member list.
     NotListed,
 }
 
-/// The observed state of one directed pair.
+/// The observed state of the connection from one member to another.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedPair {
     pub from: String,
-    /// The server that it connects to.
+    /// The server that `from` connects to.
     pub to: String,
-    /// The address that `from` has for `to`, as its hosts file says.
+    /// The address that the hosts file of `from` has for `to`.
     pub hosts_file_address: Option<String>,
-    /// The address that it should have.
+    /// The address that `from` should have for `to`.
     pub expected_address: Option<String>,
-    /// The port that it dials.
+    /// The peer port that `from` dials.
     pub port: u16,
-    /// Whether a stream is active; `None` where `from` could not be asked.
+    /// Whether a raft stream is active; `None` if `from` could not be queried.
     pub is_connected: Option<bool>,
-    /// Why a connection that was tried now did not come about; `None` if it did, or was not tried.
+    /// Why a test connection failed; `None` if it succeeded or was not tried.
     pub dial_error: Option<String>,
-    /// Where `to` rejected connections from `from`: how many, from which address, and etcd's reason.
+    /// The connections from `from` that `to` rejected: how many, their source address, and etcd's reason.
     pub rejected_connections: Option<(u64, String, String)>,
     pub round_trip_ms: Option<f64>,
-    /// How many packets were sent on the connections that there are, and how many of them were lost.
+    /// How many packets were sent on the current connections, and how many of them were lost.
     pub packets_sent_and_lost: Option<(u64, u64)>,
 }
 
 impl ObservedPair {
-    /// How many of a hundred packets are lost, where enough were sent to say so.
+    /// The percentage of lost packets; `None` if too few were sent to compute it.
     pub fn loss_percent(&self) -> Option<f64> {
         let (sent, lost) = self
             .packets_sent_and_lost
@@ -136,41 +137,42 @@ impl ObservedPair {
     }
 }
 
-/// The members that are on none of the servers, and their alarms.
+/// The members that are on none of the configured servers, and their alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembersWithoutServer {
-    /// The members that its list has, with their addresses.
+    /// The listed members that are on no configured server, each with its addresses.
     pub members: Vec<String>,
-    /// The alarms of members that it has, or had: a member's alarm stays when the member has left. Each entry is (member, alarm).
+    /// The alarms of such members, as (member, alarm). This includes removed members, since an alarm stays when its
+    /// member has left.
     pub alarms: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterHealth {
-    /// How many members vote. Before the member list is known: how many servers there are.
+    /// The number of voting members, or the number of servers if the member list is not known.
     pub voters: usize,
-    /// How many of them are a quorum.
+    /// How many voters form a quorum.
     pub quorum: usize,
     pub healthy_voters: usize,
     /// How many more healthy voters may fail.
     pub failures_tolerated: usize,
     /// The networks that may be lost, one at a time, with a quorum left.
     pub expendable_networks: Vec<String>,
-    /// How far the clocks are apart at least, in milliseconds.
+    /// A lower bound of the largest difference between two servers' clocks, in milliseconds.
     pub clock_difference_ms: i64,
-    /// How many voters' servers were not reached.
+    /// How many voters are on unreachable servers.
     pub unreachable_voters: usize,
     pub problems: Vec<HealthProblem>,
 }
 
 impl ClusterHealth {
-    /// Whether there is a quorum; `None` if the servers that were not reached may hold one, or complete it.
+    /// Whether there is a quorum; `None` if the unreachable servers may hold one, or complete it.
     pub fn has_quorum(&self) -> Option<bool> {
         let voters = ObservedVoters {
             total: self.voters,
             healthy: self.healthy_voters,
             unreachable: self.unreachable_voters,
-            // Each was asked for a read that a quorum confirms, which says more.
+            // Each member was queried with a read that a quorum confirms, which is stronger evidence than a leader.
             has_leader: None,
         };
         voters.have_quorum()
@@ -182,75 +184,79 @@ impl ClusterHealth {
 pub enum HealthProblem {
     /// Too few voters are healthy.
     NoQuorum {
-        /// How many are.
+        /// The number of healthy voters.
         healthy: usize,
         quorum: usize,
         voters: usize,
     },
-    /// Too few voters are known to be healthy, and with those that were not reached there may be enough.
+    /// Too few voters are known to be healthy, but together with the unreachable ones there may be a quorum.
     QuorumUnknown {
-        /// How many are.
+        /// The number of voters that are known to be healthy.
         healthy: usize,
         unreachable: usize,
         quorum: usize,
         voters: usize,
     },
-    /// A quorum confirms reads, and commits no write.
+    /// The cluster serves quorum reads, but commits no writes.
     WritesStalled(WriteStall),
-    /// Not all follow one leader.
+    /// The members do not all follow the same leader.
     #[strum(serialize = "leaders-differ")]
     DifferentLeaders,
     #[strum(serialize = "unreachable")]
     ServerUnreachable(String, String),
-    /// A member's service does not run: its state, and the command for its log.
+    /// A member's service does not run. The fields are the server, the service's state, and the command that prints its
+    /// log.
     #[strum(serialize = "stopped")]
     ServiceNotRunning(String, String, String),
-    /// Another process has a port of a member that does not run.
+    /// Another process uses a port of a stopped member. The fields are the server, the port and the process.
     #[strum(serialize = "port-taken")]
     PortInUse(String, u16, String),
-    /// A disk is slow: milliseconds for a synchronous write.
+    /// The named server's disk is slow: a synchronous write takes this many ms.
     SlowDisk(String, f64),
-    /// The longest round trip is too long for an election timeout: milliseconds, both.
+    /// The longest round trip is too long for the election timeout. The fields are the pair, its round trip, and the
+    /// timeout, both in ms.
     #[strum(serialize = "election-timeout-short")]
     ElectionTimeoutTooShort(ObservedPair, f64, u32),
-    /// Packets are lost on the way: percent, on the worst of the ways.
+    /// The pair that loses the most packets, with its loss in percent.
     #[strum(serialize = "packet-loss")]
     PacketLoss(ObservedPair, f64),
-    /// A member does not answer, or takes part in no quorum.
+    /// The named server's member does not respond or takes part in no quorum, for the given reason.
     Unhealthy(String, String),
-    /// The member list doesn't have a server's member.
+    /// The named server's member is not in the member list.
     NotListed(String),
-    /// The member list has one that no server runs.
+    /// The member list has a member that is on none of the configured servers.
     #[strum(serialize = "foreign-member")]
     MemberWithoutServer(String),
     Alarm(String, String),
-    /// An alarm is raised by one that no server runs, so that no server's member has it.
+    /// An alarm was raised by a member that is on none of the configured servers. The fields are the member and the
+    /// alarm.
     #[strum(serialize = "alarm-elsewhere")]
     AlarmOfMemberWithoutServer(String, String),
-    /// A backend is nearly full: percent.
+    /// The named server's database has reached this percentage of its quota.
     #[strum(serialize = "nearly-full")]
     DatabaseNearlyFull(String, u64),
-    /// The members hold different data. The text names the sides.
+    /// The members hold different data. The text names the groups that differ.
     DataDiffers(String),
-    /// A certificate ends soon, or has: kind and days.
+    /// A certificate expires soon, or has expired. The fields are the server, the kind of certificate, and the days
+    /// left.
     #[strum(serialize = "certificate-expiry")]
     CertificateExpiry(String, String, i64),
-    /// A server takes no snapshots by itself, where it is to.
+    /// The named server's scheduled snapshots fail, for the given reason.
     #[strum(serialize = "snapshots-not-taken")]
     ScheduledSnapshotsFail(String, String),
-    /// Two servers whose clocks differ most.
+    /// The two servers whose clocks differ most, and the difference in ms.
     #[strum(serialize = "clocks-differ")]
     ClockSkew(String, String, i64),
-    /// A server has another address for a peer than it should.
+    /// A server's hosts file has the wrong address for a peer.
     #[strum(serialize = "wrong-address")]
     WrongPeerAddress(ObservedPair),
     Disconnected(ObservedPair),
 }
 
-/// The most members that reach each other, if only these stay.
+/// The size of the largest group of members that still reach each other, if only those that satisfy `stays` remain.
 fn largest_connected_group(members: &[&ObservedMemberHealth], stays: impl Fn(&ObservedMemberHealth) -> bool) -> usize {
-    let staying = || members.iter().filter(|look| stays(look));
-    let has_relay = staying().any(|look| !look.outbound_only);
+    let staying = || members.iter().filter(|member| stays(member));
+    let has_relay = staying().any(|member| !member.outbound_only);
     staying()
         .map(|one| {
             staying()
@@ -262,26 +268,31 @@ fn largest_connected_group(members: &[&ObservedMemberHealth], stays: impl Fn(&Ob
 }
 
 pub fn evaluate_health(
-    looks: &BTreeMap<String, ObservedMemberHealth>,
+    members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPair],
     elsewhere: &MembersWithoutServer,
 ) -> ClusterHealth {
-    let listed = looks.values().any(|look| look.role.is_some());
-    let votes = |look: &ObservedMemberHealth| !listed || look.role == Some(MemberRole::Voter);
-    let healthy = |look: &ObservedMemberHealth| {
-        look.unreachable_reason.is_none() && look.inactive_service_state.is_none() && look.unhealthy_reason.is_none()
+    let listed = members.values().any(|member| member.role.is_some());
+    let votes = |member: &ObservedMemberHealth| !listed || member.role == Some(MemberRole::Voter);
+    let healthy = |member: &ObservedMemberHealth| {
+        member.unreachable_reason.is_none()
+            && member.inactive_service_state.is_none()
+            && member.unhealthy_reason.is_none()
     };
-    let voters = looks.values().filter(|look| votes(look)).count() + elsewhere.members.len();
+    let voters = members.values().filter(|member| votes(member)).count() + elsewhere.members.len();
     let needed = quorum(voters);
-    let well: Vec<&ObservedMemberHealth> = looks.values().filter(|look| votes(look) && healthy(look)).collect();
-    let healthy_voters = well.len();
-    let networks: BTreeSet<&String> = looks.values().map(|look| &look.network).collect();
+    let healthy_members: Vec<&ObservedMemberHealth> = members
+        .values()
+        .filter(|member| votes(member) && healthy(member))
+        .collect();
+    let healthy_voters = healthy_members.len();
+    let networks: BTreeSet<&String> = members.values().map(|member| &member.network).collect();
     let expendable = networks
         .into_iter()
-        .filter(|lost| largest_connected_group(&well, |look| look.network != **lost) >= needed);
+        .filter(|lost| largest_connected_group(&healthy_members, |member| member.network != **lost) >= needed);
     // In the worst case all relays fail first.
-    let relays = well.iter().filter(|look| !look.outbound_only).count();
-    let by_links = (relays + largest_connected_group(&well, |look| look.outbound_only))
+    let relays = healthy_members.iter().filter(|member| !member.outbound_only).count();
+    let by_links = (relays + largest_connected_group(&healthy_members, |member| member.outbound_only))
         .saturating_sub(needed)
         .max(relays.saturating_sub(1));
     let mut health = ClusterHealth {
@@ -291,9 +302,9 @@ pub fn evaluate_health(
         failures_tolerated: healthy_voters.saturating_sub(needed).min(by_links),
         expendable_networks: expendable.cloned().collect(),
         clock_difference_ms: 0,
-        unreachable_voters: looks
+        unreachable_voters: members
             .values()
-            .filter(|look| votes(look) && look.unreachable_reason.is_some())
+            .filter(|member| votes(member) && member.unreachable_reason.is_some())
             .count(),
         problems: Vec::new(),
     };
@@ -311,17 +322,19 @@ pub fn evaluate_health(
             voters,
         }),
     }
-    health.problems.extend(write_stall_problem(looks, &well, voters));
-    let leaders: BTreeSet<u64> = looks
+    health
+        .problems
+        .extend(write_stall_problem(members, &healthy_members, voters));
+    let leaders: BTreeSet<u64> = members
         .values()
-        .filter_map(|look| look.leader_id)
+        .filter_map(|member| member.leader_id)
         .filter(|id| *id != 0)
         .collect();
     if leaders.len() > 1 {
         health.problems.push(HealthProblem::DifferentLeaders);
     }
-    for (name, look) in looks {
-        health.problems.extend(member_problems(name, look));
+    for (name, member) in members {
+        health.problems.extend(member_problems(name, member));
     }
     health.problems.extend(
         elsewhere
@@ -334,7 +347,7 @@ pub fn evaluate_health(
     health
         .problems
         .extend(alarms.map(|(who, alarm)| HealthProblem::AlarmOfMemberWithoutServer(who, alarm)));
-    if let Some((one, other, apart)) = largest_clock_skew(looks) {
+    if let Some((one, other, apart)) = largest_clock_skew(members) {
         health.clock_difference_ms = apart;
         if apart > MAX_CLOCK_SKEW_MS {
             health.problems.push(HealthProblem::ClockSkew(one, other, apart));
@@ -347,42 +360,52 @@ pub fn evaluate_health(
         {
             health.problems.push(HealthProblem::WrongPeerAddress(pair.clone()));
         }
-        // Of one that is down it is said already.
-        let down =
-            |look: &ObservedMemberHealth| look.unreachable_reason.is_some() || look.inactive_service_state.is_some();
+        // A peer that is down is already reported as such.
+        let down = |member: &ObservedMemberHealth| {
+            member.unreachable_reason.is_some() || member.inactive_service_state.is_some()
+        };
         let disconnected = pair.is_connected == Some(false) || pair.dial_error.is_some();
-        if disconnected && !looks.get(&pair.to).is_some_and(down) {
+        if disconnected && !members.get(&pair.to).is_some_and(down) {
             health.problems.push(HealthProblem::Disconnected(pair.clone()));
         }
     }
-    health.problems.extend(election_timeout_problem(looks, pairs));
+    health.problems.extend(election_timeout_problem(members, pairs));
     health.problems.extend(packet_loss_problem(pairs));
     health
 }
 
-/// One voter's word is enough: its read shows that it has applied all that is committed. `well` are the healthy voters.
+/// The problem to report if writes stall. One healthy voter's report is enough: its read shows that it has applied all
+/// that is committed.
 fn write_stall_problem(
-    looks: &BTreeMap<String, ObservedMemberHealth>,
-    well: &[&ObservedMemberHealth],
+    members: &BTreeMap<String, ObservedMemberHealth>,
+    healthy_members: &[&ObservedMemberHealth],
     voters: usize,
 ) -> Option<HealthProblem> {
-    let id = well.iter().find(|look| look.writes_are_stalled)?.leader_id?;
-    let leader = looks.iter().find(|(_, look)| look.member_id == Some(id));
+    let id = healthy_members
+        .iter()
+        .find(|member| member.writes_are_stalled)?
+        .leader_id?;
+    let leader = members.iter().find(|(_, member)| member.member_id == Some(id));
     Some(HealthProblem::WritesStalled(WriteStall {
         leader_server: leader.map(|(name, _)| name.clone()),
-        stop_command: leader.map(|(_, look)| look.stop_command.clone()).unwrap_or_default(),
+        stop_command: leader
+            .map(|(_, member)| member.stop_command.clone())
+            .unwrap_or_default(),
         voters,
-        healthy_followers: well.iter().filter(|look| look.member_id != Some(id)).count(),
+        healthy_followers: healthy_members
+            .iter()
+            .filter(|member| member.member_id != Some(id))
+            .count(),
     }))
 }
 
-/// The two servers that are farthest from each other, if that is too far for the shortest election timeout.
+/// The problem to report if the longest round trip between two servers is too long for the shortest election timeout.
 fn election_timeout_problem(
-    looks: &BTreeMap<String, ObservedMemberHealth>,
+    members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPair],
 ) -> Option<HealthProblem> {
-    let election = looks.values().filter_map(|look| look.election_timeout_ms).min()?;
-    // Either direction has connections of its own: the shorter of both is no accident of one of them.
+    let election = members.values().filter_map(|member| member.election_timeout_ms).min()?;
+    // Each direction has its own connections, so the shorter round trip excludes a delay of only one of them.
     let shorter = |pair: &ObservedPair| {
         let back = pairs.iter().find(|back| back.from == pair.to && back.to == pair.from);
         Some(pair.round_trip_ms?.min(back?.round_trip_ms?))
@@ -395,57 +418,60 @@ fn election_timeout_problem(
         .then(|| HealthProblem::ElectionTimeoutTooShort(pair.clone(), longest, election))
 }
 
-/// The way that loses most packets, if it is poor.
+/// The problem to report if the pair that loses the most packets reaches the threshold.
 fn packet_loss_problem(pairs: &[ObservedPair]) -> Option<HealthProblem> {
     let losses = pairs.iter().filter_map(|pair| Some((pair, pair.loss_percent()?)));
     let (pair, most) = losses.max_by(|one, other| one.1.total_cmp(&other.1))?;
     (most >= PACKET_LOSS_PROBLEM_PERCENT).then(|| HealthProblem::PacketLoss(pair.clone(), most))
 }
 
-fn member_problems(name: &str, look: &ObservedMemberHealth) -> Vec<HealthProblem> {
+fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProblem> {
     let name = || name.to_owned();
     let mut problems = Vec::new();
     match (
-        &look.unreachable_reason,
-        &look.inactive_service_state,
-        &look.unhealthy_reason,
+        &member.unreachable_reason,
+        &member.inactive_service_state,
+        &member.unhealthy_reason,
     ) {
         (Some(why), ..) => problems.push(HealthProblem::ServerUnreachable(name(), why.clone())),
         (None, Some(state), _) => problems.push(HealthProblem::ServiceNotRunning(
             name(),
             state.clone(),
-            look.log_command.clone(),
+            member.log_command.clone(),
         )),
         (None, None, Some(why)) => problems.push(HealthProblem::Unhealthy(name(), why.clone())),
         (None, None, None) => {}
     }
     problems.extend(
-        look.ports_in_use
+        member
+            .ports_in_use
             .iter()
             .map(|(port, process)| HealthProblem::PortInUse(name(), *port, process.clone())),
     );
-    problems.extend(slow_fsync_ms(look.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
-    if look.role == Some(MemberRole::NotListed) {
+    problems.extend(slow_fsync_ms(member.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
+    if member.role == Some(MemberRole::NotListed) {
         problems.push(HealthProblem::NotListed(name()));
     }
     problems.extend(
-        look.alarms
+        member
+            .alarms
             .iter()
             .map(|alarm| HealthProblem::Alarm(name(), alarm.clone())),
     );
-    if let Some((size, quota)) = look.db_size_and_quota.filter(|(_, quota)| *quota > 0) {
+    if let Some((size, quota)) = member.db_size_and_quota.filter(|(_, quota)| *quota > 0) {
         let percent = size.saturating_mul(100) / quota;
         if percent >= NEARLY_FULL_PERCENT {
             problems.push(HealthProblem::DatabaseNearlyFull(name(), percent));
         }
     }
-    let ending = look
+    let ending = member
         .days_to_certificate_expiry
         .iter()
         .filter(|(_, days)| **days < CERTIFICATE_EXPIRY_WARNING_DAYS);
     problems.extend(ending.map(|(kind, days)| HealthProblem::CertificateExpiry(name(), kind.clone(), *days)));
     problems.extend(
-        look.scheduled_snapshot_error
+        member
+            .scheduled_snapshot_error
             .iter()
             .map(|why| HealthProblem::ScheduledSnapshotsFail(name(), why.clone())),
     );
@@ -461,48 +487,50 @@ fn is_round_trip_too_long(round_trip: f64, election: u32) -> bool {
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum HealthWarning {
-    /// Its disk is slow: ms for a synchronous write.
+    /// The member's disk is slow: a synchronous write takes this many ms.
     SlowDisk(f64),
-    /// Its server's clock differs from that of the machine that runs Terraform: by so many ms at least.
+    /// The server's clock differs by this many ms from that of the machine that runs Terraform.
     #[strum(serialize = "clock-offset")]
     ClockSkew(i64),
-    /// A peer is too far for its election timeout: who, and both in ms.
+    /// The round trip to a peer is too long for the election timeout. The fields are the peer, the round trip and the
+    /// timeout, both in ms.
     #[strum(serialize = "peer-too-far")]
     PeerTooFar(String, f64, u32),
 }
 
-/// Warnings about the disk (see [`slow_fsync_ms`]), the clock and the round trips to peers. `clock` is the offset and its uncertainty. Times are in ms.
+/// Warnings about the disk (see [`slow_fsync_ms`]), the clock and the round trips to peers. `clock` is the offset and
+/// its uncertainty. Times are in ms.
 pub fn health_warnings(
     fsyncs: Option<FsyncStats>,
     clock: Option<(i64, i64)>,
     round_trips: &BTreeMap<String, f64>,
     election: u32,
 ) -> Vec<HealthWarning> {
-    let mut remarks: Vec<HealthWarning> = slow_fsync_ms(fsyncs).map(HealthWarning::SlowDisk).into_iter().collect();
+    let mut warnings: Vec<HealthWarning> = slow_fsync_ms(fsyncs).map(HealthWarning::SlowDisk).into_iter().collect();
     let apart = clock.map(|(ms, uncertainty)| (ms, ms.saturating_abs().saturating_sub(uncertainty)));
-    remarks.extend(
+    warnings.extend(
         apart
             .filter(|(_, least)| *least > MAX_CLOCK_SKEW_MS)
             .map(|(ms, _)| HealthWarning::ClockSkew(ms)),
     );
     let farthest = round_trips.iter().max_by(|one, other| one.1.total_cmp(other.1));
     let far = farthest.filter(|(_, ms)| is_round_trip_too_long(**ms, election));
-    remarks.extend(far.map(|(peer, ms)| HealthWarning::PeerTooFar(peer.clone(), *ms, election)));
-    remarks
+    warnings.extend(far.map(|(peer, ms)| HealthWarning::PeerTooFar(peer.clone(), *ms, election)));
+    warnings
 }
 
-/// The time of a synchronous write in ms, if the disk is slow. A single stall does not count.
+/// The mean time of a synchronous write in ms, if the disk is slow. A single stall does not count.
 pub fn slow_fsync_ms(fsyncs: Option<FsyncStats>) -> Option<f64> {
     let slow = fsyncs
         .filter(|all| all.has_enough_samples() && all.mean_ms > FSYNC_ERROR_MS && all.slow_count * 2 > all.count)?;
     Some(slow.mean_ms)
 }
 
-/// The two servers whose clocks differ most, and by how much at least.
-fn largest_clock_skew(looks: &BTreeMap<String, ObservedMemberHealth>) -> Option<(String, String, i64)> {
-    let clocks: Vec<(&String, i64, i64)> = looks
+/// The two servers whose clocks differ most, and a lower bound of the difference in ms.
+fn largest_clock_skew(members: &BTreeMap<String, ObservedMemberHealth>) -> Option<(String, String, i64)> {
+    let clocks: Vec<(&String, i64, i64)> = members
         .iter()
-        .filter_map(|(name, look)| look.clock_offset_ms.map(|(ms, uncertainty)| (name, ms, uncertainty)))
+        .filter_map(|(name, member)| member.clock_offset_ms.map(|(ms, uncertainty)| (name, ms, uncertainty)))
         .collect();
     let pairs = clocks
         .iter()

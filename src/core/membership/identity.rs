@@ -1,4 +1,4 @@
-//! The IDs that etcd computes when a cluster is founded, so that they are known before it runs.
+//! The IDs that etcd computes when a cluster is bootstrapped, so that they are known before it runs.
 //!
 //! Source: etcd `server/etcdserver/api/membership/member.go` (`computeMemberID`) and `cluster.go` (`genID`).
 
@@ -26,14 +26,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The ID of a founding member with one peer URL.
+/// Computes the ID that etcd gives an initial member with this one peer URL and cluster token.
 pub fn initial_member_id(peer_url: &str, token: &str) -> MemberId {
     MemberId(first_eight_bytes_as_id(
         Sha1::new().chain_update(peer_url).chain_update(token),
     ))
 }
 
-/// The ID of the cluster that these members found.
+/// Computes the ID that etcd gives a cluster that is bootstrapped with these members.
 pub fn initial_cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
@@ -53,7 +53,7 @@ fn first_eight_bytes_as_id(hash: Sha1) -> u64 {
 mod tests {
     use super::*;
 
-    /// Seen on etcd 3.4.23, started as `new` with `--name default --initial-cluster
+    /// The expected IDs were observed with etcd 3.4.23, started as `new` with `--name default --initial-cluster
     /// default=http://localhost:2380 --initial-cluster-token etcd-cluster`: etcd's well-known defaults.
     #[test]
     fn the_defaults_of_etcd_give_its_well_known_ids() {

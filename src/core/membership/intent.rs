@@ -1,11 +1,11 @@
-//! What a run will do with a cluster. A word in the configuration does not tell: `restore` has no effect on a cluster that has data, and a
-//! `recovery` that is in the state is done.
+//! What a run will do with a cluster. An attribute alone does not determine that: `restore` has no effect on a cluster
+//! that has data, and a `recovery` that is in the state is already done.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunIntent {
-    /// Starts an empty cluster, or goes on with one that never had a quorum.
+    /// Bootstraps an empty cluster, or continues the bootstrap of one that never had a quorum.
     Bootstrap,
-    /// The same from a snapshot.
+    /// Bootstraps the cluster from a snapshot, or continues such a bootstrap.
     Restore,
     /// Changes a cluster that may have data, or leaves it as it is.
     UpdateExisting,
@@ -14,42 +14,43 @@ pub enum RunIntent {
     Recover,
     RollBack,
     Destroy,
-    /// All data is gone, so the run may replace the cluster. Terraform shows `-replace` only by planning again, without the state.
+    /// All data is gone, so the run may or may not replace the cluster. Terraform reveals `-replace` only by planning
+    /// again, without the state.
     MayReplaceLostCluster,
 }
 
-/// What the state and this run's refresh say of the cluster.
+/// Whether the cluster exists, according to the state and this run's refresh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterExistence {
-    /// It is not in the state, or it is known that it never had a quorum.
+    /// The cluster is not in the state, or is known never to have had a quorum.
     NotBootstrapped,
-    /// Another service runs its members.
+    /// A service that the provider did not install runs the cluster's members.
     RunByForeignService,
-    /// It was founded, or may have been.
+    /// The cluster was bootstrapped, or may have been.
     Bootstrapped,
-    /// It was founded, and no server has data.
+    /// The cluster was bootstrapped, and no server has data.
     DataLost,
 }
 
-/// What the command and the configuration ask for.
+/// The operations that Terraform's command and the configuration request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestedOperations {
     pub destroy: bool,
-    /// A recovery that the state does not have yet.
+    /// Whether the configuration has a `recovery` that the state does not have yet.
     pub recovery: bool,
-    /// A recovery from a snapshot, whose consent names the token of the state.
+    /// Whether the configuration has a recovery from a snapshot, whose acknowledgement names the token in the state.
     pub rollback: bool,
     pub restore_from_snapshot: bool,
 }
 
 impl RunIntent {
     #[must_use]
-    pub fn decide(asked: RequestedOperations, cluster: ClusterExistence) -> Self {
+    pub fn decide(requested: RequestedOperations, cluster: ClusterExistence) -> Self {
         match cluster {
-            _ if asked.destroy => Self::Destroy,
-            _ if asked.rollback => Self::RollBack,
-            _ if asked.recovery => Self::Recover,
-            ClusterExistence::NotBootstrapped if asked.restore_from_snapshot => Self::Restore,
+            _ if requested.destroy => Self::Destroy,
+            _ if requested.rollback => Self::RollBack,
+            _ if requested.recovery => Self::Recover,
+            ClusterExistence::NotBootstrapped if requested.restore_from_snapshot => Self::Restore,
             ClusterExistence::NotBootstrapped => Self::Bootstrap,
             ClusterExistence::RunByForeignService => Self::Adopt,
             ClusterExistence::Bootstrapped => Self::UpdateExisting,
@@ -67,14 +68,14 @@ mod tests {
     #[test]
     fn a_snapshot_is_restored_only_if_the_cluster_does_not_exist() {
         let intents = |destroy, recovery, restore_from_snapshot| {
-            let asked = RequestedOperations {
+            let requested = RequestedOperations {
                 destroy,
                 recovery,
                 rollback: false,
                 restore_from_snapshot,
             };
             [NotBootstrapped, RunByForeignService, Bootstrapped, DataLost]
-                .map(|cluster| RunIntent::decide(asked, cluster))
+                .map(|cluster| RunIntent::decide(requested, cluster))
         };
         assert_eq!(
             intents(false, false, false),

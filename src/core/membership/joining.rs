@@ -1,18 +1,21 @@
-//! What stops a member from joining, and can be known before an old member leaves for it. The plan of a create and the apply's join both ask here.
+//! The refusals of a join that can be known before an old member is removed for it. Both the plan of a create and the
+//! join in the apply use these checks.
 
 use std::fmt;
 
 use super::remedy::Remedy;
 
-/// What is known of a member that is about to join without data. `None` is not known, and stops nothing. Sizes are in bytes.
+/// What is known about a member that is about to join without data. `None` means unknown, and causes no refusal. Sizes
+/// are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JoinPreconditions {
-    /// Whether the keys of the CAs are there to issue its certificates. A member that needs no new certificates has all the keys that it needs.
+    /// Whether the CA keys are available to issue the member's certificates. It is also true for a member that needs no
+    /// new certificates.
     pub has_ca_keys: Option<bool>,
-    /// The largest database file among the members.
+    /// The size of the largest database file among the members.
     pub largest_db_size: Option<u64>,
     pub quota: Option<u64>,
-    /// The smallest quota among the members that are there.
+    /// The smallest database quota among the existing members.
     pub min_existing_quota: Option<u64>,
 }
 
@@ -20,7 +23,8 @@ pub struct JoinPreconditions {
 pub enum JoinRefusal {
     #[strum(serialize = "authority-keys-missing")]
     NoCaKeys,
-    /// The member would raise NOSPACE for the whole cluster, with a quota below that of the others.
+    /// The member's quota is below that of the others and not above the database's size, so it would raise NOSPACE for
+    /// the whole cluster.
     #[strum(serialize = "quota-below-size")]
     QuotaTooSmall {
         quota: u64,
@@ -40,7 +44,8 @@ impl JoinRefusal {
     }
 }
 
-/// What comes before [`Remedy::RotateCas`]. Its first step restarts every member, and has no key yet to issue certificates with.
+/// The advice to follow before [`Remedy::RotateCas`]. The rotation's first step restarts every member, and has no key
+/// yet to issue certificates with.
 pub const ADVICE_BEFORE_CA_ROTATION: &str = "If a server has no member or has lost its certificates, remove that server from the configuration and apply \
     before you continue the rotation. If that apply says that the cluster still lists the member, remove the member by hand, with the command that \
     it shows. Add the server again after the rotation.";

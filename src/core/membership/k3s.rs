@@ -1,6 +1,5 @@
-//! Decides which k3s server founds, which ones join, and when one may restart. k3s changes its embedded etcd itself, and founds whenever it is told
-//! to. So these decisions only choose its instructions.
-//!
+//! Decides which k3s server bootstraps the cluster, which ones join, and when one may restart. k3s changes its embedded
+//! etcd itself, and bootstraps whenever its options say so. So these decisions only choose its options.
 #![doc = include_str!("k3s.md")]
 
 use std::collections::BTreeMap;
@@ -24,44 +23,44 @@ pub mod versions;
 pub enum DatastoreState {
     #[default]
     Empty,
-    /// A write-ahead log.
+    /// The server has an etcd write-ahead log.
     EtcdData,
-    /// That of a member that was removed from its cluster: k3s puts it away at its next start.
+    /// The server has the data of a member that was removed from its cluster. k3s moves it aside at its next start.
     RemovedMemberData,
-    /// Something that is no etcd's: a k3s that ran before with another datastore.
+    /// The server has data at this path from a k3s that ran with a datastore other than etcd.
     OtherDatastore(String),
 }
 
-/// A server that was reached.
+/// What a reachable server has of k3s: cluster ID, permit, data and process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerContents {
-    /// The ID of the k3s cluster that it belongs to, of whatever name.
+    /// The ID of the k3s cluster that the server belongs to, whatever its name.
     pub cluster_id: Option<String>,
-    /// That cluster's name.
+    /// The name of the k3s cluster that the server belongs to.
     pub cluster_name: String,
-    /// It holds the right to found the cluster.
+    /// Whether the server has the permit to bootstrap the cluster.
     pub has_bootstrap_permit: bool,
-    /// Its k3s was ready once, in this cluster. The mark outlives the data.
+    /// Whether the server has the marker that its k3s was once ready in this cluster. The marker outlives the data.
     pub has_bootstrapped_marker: bool,
     pub data: DatastoreState,
-    /// k3s runs there, or is being started.
+    /// Whether k3s runs on the server, or is being started.
     pub is_running: bool,
-    /// There is a k3s that this provider did not install.
+    /// Describes a k3s on the server that this provider did not install, if there is one.
     pub foreign_installation: Option<String>,
-    /// A missing requirement for translating addresses.
+    /// What the server lacks for translating addresses, as a message.
     pub missing_nat_requirement: Option<String>,
-    /// A mount point for its data at which nothing is mounted.
+    /// A mount point for k3s' data at which nothing is mounted.
     pub unmounted_mount_point: Option<String>,
 }
 
-/// A server, as far as it was seen.
+/// The observed state of a k3s server, or the reason why it is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
     Reachable(ServerContents),
     Unreachable(String),
 }
 
-/// Why a server is in the way.
+/// Why a server prevents a k3s cluster from being bootstrapped, or k3s from being started.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub enum K3sRefusal {
@@ -71,28 +70,28 @@ pub enum K3sRefusal {
         name: String,
         id: String,
     },
-    /// It holds data of etcd's, and no cluster of this provider's.
+    /// The server holds etcd data that belongs to no cluster of this provider.
     #[strum(serialize = "unmanaged-data")]
     HasUnknownEtcdData,
-    /// Nothing is mounted at this mount point, which is for its data.
+    /// Nothing is mounted at this mount point, which is for k3s' data.
     #[strum(serialize = "disk-not-mounted")]
     DataDiskUnmounted(String),
-    /// It holds data of another datastore.
+    /// The server holds the data of a datastore other than etcd, at this path.
     #[strum(serialize = "other-datastore")]
     HasOtherDatastore(String),
     /// The server has a k3s that was installed by other means.
     #[strum(serialize = "foreign-installation")]
     ForeignInstallation(String),
-    /// It can't translate addresses.
+    /// The server lacks something that address translation needs. The text is the message.
     #[strum(serialize = "no-address-translation")]
     MissingNatRequirement(String),
-    /// Its member was removed from the cluster, and no other server holds data.
+    /// The server's member was removed from the cluster, and no other server holds data.
     #[strum(serialize = "member-removed")]
     MemberRemoved,
-    /// No server has data or the founding permit.
+    /// No server has data or the bootstrap permit.
     #[strum(serialize = "no-permit")]
     NoBootstrapPermit,
-    /// The cluster has not written its ID and its translation there.
+    /// The cluster resource has not written its ID and its address translation to the server.
     #[strum(serialize = "unprepared")]
     ServerNotPrepared,
 }
@@ -144,20 +143,21 @@ impl fmt::Display for K3sRefusal {
     }
 }
 
-/// Whether a new cluster may be founded on these servers: on all or on none. The server that gets the permit is the first by name; the
-/// permit moves if another one is created before it.
+/// Checks that a new cluster may be bootstrapped on all these servers, and returns the server that gets the permit: the
+/// first by name. The permit moves if another server is created before that one.
 ///
 /// # Errors
-/// The servers that are in the way, and why.
+///
+/// The servers that prevent the bootstrap, each with the reason.
 pub fn choose_bootstrap_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
 ) -> Result<String, BTreeMap<String, K3sRefusal>> {
     let mut refused = BTreeMap::new();
-    for (name, seen) in servers {
-        let refusal = match seen {
+    for (name, observation) in servers {
+        let refusal = match observation {
             ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
-            ObservedServer::Reachable(holding) => refusal_for_server(id, holding).or(match &holding.data {
+            ObservedServer::Reachable(contents) => refusal_for_server(id, contents).or(match &contents.data {
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData => Some(K3sRefusal::HasUnknownEtcdData),
                 _ => None,
             }),
@@ -170,34 +170,36 @@ pub fn choose_bootstrap_server(
     }
 }
 
-/// The servers that a cluster can't have. If it `is_new`, all servers have to be reached.
+/// The servers that can't be part of the cluster, each with the reason. If the cluster `is_new`, all servers have to be
+/// reachable.
 pub fn refusals_by_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
     is_new: bool,
 ) -> BTreeMap<String, K3sRefusal> {
-    let refusal = |seen: &ObservedServer| match seen {
-        // A missing disk keeps only its own server from starting, unless the cluster is to be founded.
-        ObservedServer::Reachable(holding) => {
-            refusal_for_server(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::DataDiskUnmounted(_)))
+    let refusal = |observation: &ObservedServer| match observation {
+        // A missing disk keeps only its own server from starting, unless the cluster is to be bootstrapped.
+        ObservedServer::Reachable(contents) => {
+            refusal_for_server(id, contents).filter(|why| is_new || !matches!(why, K3sRefusal::DataDiskUnmounted(_)))
         }
         ObservedServer::Unreachable(why) => is_new.then(|| K3sRefusal::Unreachable(why.clone())),
     };
     servers
         .iter()
-        .filter_map(|(name, seen)| Some((name.clone(), refusal(seen)?)))
+        .filter_map(|(name, observation)| Some((name.clone(), refusal(observation)?)))
         .collect()
 }
 
-/// Whether an unfounded cluster lost its permit: all servers answered, and none runs or has data or a permit.
+/// Whether a cluster lost its permit before its bootstrap: all servers responded, and none runs k3s or has data or a
+/// permit.
 pub fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> bool {
-    servers.values().all(|seen| match seen {
-        ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_some() => false,
-        ObservedServer::Reachable(holding) => {
-            holding.data == DatastoreState::Empty
-                && !holding.has_bootstrap_permit
-                && !holding.is_running
-                && !holding.has_bootstrapped_marker
+    servers.values().all(|observation| match observation {
+        ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_some() => false,
+        ObservedServer::Reachable(contents) => {
+            contents.data == DatastoreState::Empty
+                && !contents.has_bootstrap_permit
+                && !contents.is_running
+                && !contents.has_bootstrapped_marker
         }
         ObservedServer::Unreachable(_) => false,
     })
@@ -207,67 +209,72 @@ pub fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> b
 pub fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers
         .values()
-        .any(|seen| matches!(seen, ObservedServer::Reachable(holding) if matches!(holding.data, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
+        .any(|observation| matches!(observation, ObservedServer::Reachable(contents) if matches!(contents.data, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
 }
 
-/// Whether the cluster was founded, as far as its servers tell: `None` if one of them was not reached, and could make the difference.
+/// Whether the servers show that the cluster was bootstrapped; `None` if that depends on a server that could not be
+/// observed.
 pub fn is_bootstrapped(servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
-    let marked =
-        |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.has_bootstrapped_marker);
+    let marked = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.has_bootstrapped_marker);
     if any_server_has_data(servers) || servers.values().any(marked) {
         return Some(true);
     }
-    let reached = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.unmounted_mount_point.is_none());
+    let reached = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_none());
     servers.values().all(reached).then_some(false)
 }
 
-/// The refusals that apply to both new and existing servers.
-fn refusal_for_server(id: &str, holding: &ServerContents) -> Option<K3sRefusal> {
-    if let Some(other) = holding.cluster_id.as_ref().filter(|other| *other != id) {
+/// The reason, if any, why a server can't be part of the cluster with this ID. It applies to new and existing servers
+/// alike.
+fn refusal_for_server(id: &str, contents: &ServerContents) -> Option<K3sRefusal> {
+    if let Some(other) = contents.cluster_id.as_ref().filter(|other| *other != id) {
         return Some(K3sRefusal::OtherCluster {
-            name: holding.cluster_name.clone(),
+            name: contents.cluster_name.clone(),
             id: other.clone(),
         });
     }
-    if let Some(foreign) = &holding.foreign_installation {
+    if let Some(foreign) = &contents.foreign_installation {
         return Some(K3sRefusal::ForeignInstallation(foreign.clone()));
     }
-    if let DatastoreState::OtherDatastore(path) = &holding.data {
+    if let DatastoreState::OtherDatastore(path) = &contents.data {
         return Some(K3sRefusal::HasOtherDatastore(path.clone()));
     }
-    if holding.cluster_id.is_none()
+    if contents.cluster_id.is_none()
         && matches!(
-            holding.data,
+            contents.data,
             DatastoreState::EtcdData | DatastoreState::RemovedMemberData
         )
     {
         return Some(K3sRefusal::HasUnknownEtcdData);
     }
-    let unmounted = holding.unmounted_mount_point.clone().map(K3sRefusal::DataDiskUnmounted);
-    holding
+    let unmounted = contents
+        .unmounted_mount_point
+        .clone()
+        .map(K3sRefusal::DataDiskUnmounted);
+    contents
         .missing_nat_requirement
         .clone()
         .map(K3sRefusal::MissingNatRequirement)
         .or(unmounted)
 }
 
-/// How a server is to be started.
+/// How k3s is to be started on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartDecision {
-    /// With the data that it has, if it is in the member list still.
+    /// Start with the existing data, if the server's member is still in the member list.
     ResumeWithData,
-    /// Without the data that it has: its member was removed. That data is kept aside first.
+    /// Move the server's data aside before the start, because its member was removed.
     MoveDataAside,
-    /// As the first one of its cluster, with the permit that this server holds.
+    /// Start as the cluster's first server, with the bootstrap permit that the named server holds.
     Bootstrap(String),
-    /// Through one of these servers, which hold the cluster's data.
+    /// Join through one of these servers, which hold the cluster's data.
     JoinThrough(Vec<String>),
-    /// Not yet: the server that founds is being started.
+    /// Wait, because the named server is bootstrapping the cluster.
     WaitForBootstrap(String),
     Refuse(String, K3sRefusal),
 }
 
-/// How the server `name` is to be started. It founds only if all servers answered and none has data.
+/// Decides how k3s is started on the server `name`. It bootstraps the cluster only if all servers responded and none
+/// has data.
 pub fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> StartDecision {
     let own = match servers.get(name) {
         Some(ObservedServer::Reachable(own)) => own,
@@ -286,14 +293,14 @@ pub fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedSer
         return StartDecision::ResumeWithData;
     }
     let reached = || {
-        servers.iter().filter_map(|(other, seen)| match seen {
-            ObservedServer::Reachable(holding) if other != name => Some((other, holding)),
+        servers.iter().filter_map(|(other, observation)| match observation {
+            ObservedServer::Reachable(contents) if other != name => Some((other, contents)),
             _ => None,
         })
     };
-    let ours = |holding: &ServerContents| holding.cluster_id.as_deref() == Some(id);
+    let ours = |contents: &ServerContents| contents.cluster_id.as_deref() == Some(id);
     let with_data: Vec<String> = reached()
-        .filter(|(_, holding)| ours(holding) && holding.data == DatastoreState::EtcdData)
+        .filter(|(_, contents)| ours(contents) && contents.data == DatastoreState::EtcdData)
         .map(|(other, _)| other.clone())
         .collect();
     if !with_data.is_empty() {
@@ -302,53 +309,54 @@ pub fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedSer
             _ => StartDecision::JoinThrough(with_data),
         };
     }
-    for (other, seen) in servers {
-        let refusal = match seen {
+    for (other, observation) in servers {
+        let refusal = match observation {
             ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
-            ObservedServer::Reachable(holding) => refusal_for_server(id, holding),
+            ObservedServer::Reachable(contents) => refusal_for_server(id, contents),
         };
         if let Some(refusal) = refusal {
             return StartDecision::Refuse(other.clone(), refusal);
         }
     }
     // Where a member was removed there was a cluster, whatever became of the others.
-    let removed = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.data == DatastoreState::RemovedMemberData);
-    if let Some((other, _)) = servers.iter().find(|(_, seen)| removed(seen)) {
+    let removed = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.data == DatastoreState::RemovedMemberData);
+    if let Some((other, _)) = servers.iter().find(|(_, observation)| removed(observation)) {
         return StartDecision::Refuse(other.clone(), K3sRefusal::MemberRemoved);
     }
     if own.has_bootstrap_permit {
         return StartDecision::Bootstrap(name.to_owned());
     }
-    if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.has_bootstrap_permit) {
+    if let Some((other, _)) = reached().find(|(_, contents)| ours(contents) && contents.has_bootstrap_permit) {
         return StartDecision::Bootstrap(other.clone());
     }
-    // In a cluster that was founded, a k3s without data only tries to join.
-    match reached().find(|(_, holding)| holding.is_running && is_bootstrapped(servers) != Some(true)) {
+    // In a cluster that was bootstrapped, a k3s without data only tries to join.
+    match reached().find(|(_, contents)| contents.is_running && is_bootstrapped(servers) != Some(true)) {
         Some((other, _)) => StartDecision::WaitForBootstrap(other.clone()),
         None => StartDecision::Refuse(name.to_owned(), K3sRefusal::NoBootstrapPermit),
     }
 }
 
-/// Another server with k3s on it, where a server is started or restarted without a quorum.
+/// The state of another k3s server, which matters when a server is started or restarted without a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherServerState {
-    /// It runs, and others can connect to its etcd.
+    /// k3s runs, and other servers can connect to its etcd.
     Running,
     Stopped,
-    /// It runs, and certificates of its etcd have ended.
+    /// k3s runs, and certificates of its etcd have expired.
     CertificatesExpired,
 }
 
-/// Whether a server that is started without a quorum makes one, so that it waits for that. If others have to be started too they come after
-/// it, and the last one waits. `servers` counts all of the cluster's, and `others` has those that were reached.
+/// Whether starting this server completes a quorum, so that the run waits for it to get ready. If other servers have to
+/// be started too, only the last one waits. `servers` counts all servers of the cluster, and `others` has the reachable
+/// ones.
 pub fn start_completes_quorum(servers: usize, others: &[OtherServerState]) -> bool {
     others.iter().all(|one| *one == OtherServerState::Running) && others.len() + 1 >= quorum(servers)
 }
 
-/// The reasons against a change of a server that only k3s has.
+/// The reasons for refusing to change a server that apply only to k3s.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum K3sChangeRefusal {
-    /// Its etcd is a cluster of its own.
+    /// The server's etcd forms a separate cluster.
     #[error(
         "split brain: etcd runs on this server, but is not in the member list of the other servers. It forms a separate cluster, with data that the \
          other servers don't have. If you need that data, save it on this server with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` on this \
@@ -360,7 +368,7 @@ pub enum K3sChangeRefusal {
          or remove it from the configuration"
     )]
     UnresponsiveLearner,
-    /// It is to be restarted, and is listed only by its name.
+    /// The server is to be restarted, but the member list has its name at a different address.
     #[error(
         "the member list has this server's name at a different address, and the server's etcd does not respond as that member. Run `systemctl stop k3s` \
          on this server, and apply again. The apply starts k3s with its existing data"
@@ -372,12 +380,12 @@ pub enum K3sChangeRefusal {
          changing the list. Check that Terraform reaches all servers, and apply again"
     )]
     MemberListUnconfirmed,
-    /// This other server is being started as the first one.
+    /// The named server is bootstrapping the cluster, and is not ready yet.
     #[error(
         "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"
     )]
     BootstrapInProgress(String),
-    /// This server runs with other options, of those that all servers must share.
+    /// The named server runs with different values for options that all servers must share.
     #[error("server {0} has different k3s options")]
     SharedOptionsDiffer(String, Vec<shared_options::OptionDifference>),
     #[error("server {0} {1}")]

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::quorum;
 
-/// Writes stop while a new leader catches up. The members are not asked at the same moment, so a busy cluster always shows some difference.
+/// How many log entries a candidate for leader may lag behind the most advanced one. Writes stop while a new leader
+/// catches up. The members are not queried at the same moment, so a busy cluster always shows some lag.
 const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
-/// A move fails the writes in flight, which a smaller gain is not worth.
+/// The smallest gain in latency that justifies moving the leader. A move fails the writes in flight.
 const MIN_LATENCY_GAIN_MS: u32 = 20;
 
-/// What makes one server a better leader than another. The default prefers none.
+/// The criteria for choosing a leader: preferred servers, and round trips to a majority. The default prefers no server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderPreference {
     /// The servers in `leader_networks`.
@@ -28,7 +29,8 @@ pub struct LeaderCandidate<'a> {
 }
 
 impl LeaderPreference {
-    /// The ID of the next leader.
+    /// Chooses the next leader and returns its ID. Among the candidates that have caught up, a preferred server wins,
+    /// and then the one that is nearest to a majority.
     pub fn choose_successor(&self, mut candidates: Vec<LeaderCandidate<'_>>) -> Option<u64> {
         let most = candidates.iter().map(|one| one.applied_index).max()?;
         candidates.retain(|one| most - one.applied_index <= MAX_SUCCESSOR_LAG_ENTRIES);
@@ -47,7 +49,8 @@ impl LeaderPreference {
         best.map(|one| one.id)
     }
 
-    /// The round trips of both to a majority, if the user should know that `other` would be a much faster leader.
+    /// The round trips of `leader` and `other` to a majority in ms, if `other` would be a much faster leader and the
+    /// user should be warned.
     pub fn round_trips_if_much_faster(&self, leader: &str, other: &str) -> Option<(u32, u32)> {
         let (far, near) = (
             *self.majority_round_trips_ms.get(leader)?,
@@ -57,7 +60,7 @@ impl LeaderPreference {
             .then_some((far, near))
     }
 
-    /// Whether this server may lead by `leader_networks`, and no other that may would be a much faster leader.
+    /// Whether `leader_networks` lets this server lead, and no other permitted server would be a much faster leader.
     pub fn is_among_fastest_leaders(&self, server: &str) -> bool {
         let may_lead = |name: &str| self.preferred_servers.is_empty() || self.preferred_servers.contains(name);
         let mut rivals = self.majority_round_trips_ms.iter().filter(|(name, _)| may_lead(name));
@@ -76,8 +79,8 @@ pub fn round_trip_to_majority(voters: usize, mut round_trips: Vec<u32>) -> Optio
     round_trips.get(quorum(voters).checked_sub(2)?).copied()
 }
 
-/// Whether every quorum includes one of so many voters. No failure of servers then leaves a quorum without one of them, but a partition can still
-/// keep a client from that one.
+/// Whether every quorum includes at least one of a group of `some` voters. No failure of servers then leaves a quorum
+/// without one of them, but a partition can still keep a client from that one.
 pub fn is_in_every_quorum(some: usize, voters: usize) -> bool {
     some + quorum(voters) > voters
 }

@@ -1,5 +1,5 @@
-//! How a member leaves: together with all others, alone, or not now. Quorum first.
-//!
+//! Decides how a member leaves its cluster: together with all others, alone, or not yet. Keeping the quorum has
+//! priority.
 #![doc = include_str!("leaving.md")]
 
 use std::collections::BTreeSet;
@@ -11,30 +11,31 @@ use super::remedy::Remedy;
 /// One member as etcd's member list and the servers show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMember {
-    /// The name of its server, as its peer URL has it though no state of ours may know that server; or its ID where that says nothing.
+    /// The name of the member's server, from its peer URL, even if no state knows that server. It is the member's ID if
+    /// the URL names no server.
     pub name: String,
     pub is_voter: bool,
-    /// It answers, and knows a leader.
+    /// Whether the member responds and knows a leader.
     pub is_healthy: bool,
-    /// It never started, and is of a server that the cluster does not have any more: a founder that was given up.
+    /// Whether the member never started, and its server is no longer part of the cluster: an abandoned initial member.
     pub is_abandoned: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeleteReason {
-    /// For good.
+    /// The member leaves permanently.
     PermanentRemoval,
-    /// Another one is to come in its place, in the same run.
+    /// A new member takes this one's place in the same run.
     Replacement,
 }
 
-/// The plan for a member's cluster, as far as Terraform had made it when it planned the member's delete.
+/// Whether the plan keeps a member's cluster, as far as Terraform had planned that when it planned the member's delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterPlan {
     Stays,
-    /// The cluster goes too, or nothing of the plan says that it stays.
+    /// The cluster is destroyed too, or nothing in the plan shows that it stays.
     MayBeDestroyed,
-    /// The run plans the cluster after the member.
+    /// The run plans the cluster only after the member, so the cluster's plan is not known.
     Unknown,
 }
 
@@ -43,30 +44,34 @@ pub enum ClusterPlan {
 pub struct PlannedMembership<'a> {
     /// Whether the plan says that the cluster stays; `false` where that is not known.
     pub cluster_stays: bool,
-    /// Those whose members are to leave for good, as far as it was said.
+    /// The servers whose members this run removes permanently, as far as that was announced.
     pub leaving_servers: &'a BTreeSet<String>,
-    /// Those whose members are to be there, as far as it was said.
+    /// The servers whose members are to exist after this run, as far as that was announced.
     pub incoming_servers: &'a BTreeSet<String>,
-    /// Those that hold no member any more though the member list may have it, or one that rests, as far as they were looked at: an earlier
-    /// run that was cut off has stopped them, or they have lost it. The server of the member that is to leave may be among them.
+    /// The observed servers that have no member, or only one that was stopped for a teardown, although the member list
+    /// may still have it: an interrupted run has stopped the member, or the server has lost it. The server of the
+    /// leaving member may be among them.
     pub servers_without_member: &'a BTreeSet<String>,
-    /// Whether a member rests already. Then an earlier run has begun to end the cluster, and was cut off.
+    /// Whether an earlier run began to destroy the cluster and was interrupted, which shows in a member that is stopped
+    /// and has the marker `resting`.
     pub teardown_has_begun: bool,
 }
 
 /// The decision about a member that is to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaveDecision {
-    /// The cluster rests with it: stop it, without membership changes, and leave its data where it is. Only the cluster's delete knows that the data
-    /// is no longer needed.
+    /// No member would remain: stop this one without changing the member list, and leave its data in place. Only the
+    /// cluster's delete knows that the data is no longer needed.
     StopAndKeepData,
-    /// The reconciler says this in place of [`Self::StopAndKeepData`] if the cluster may stay: leave the member running. The delete of the cluster stops it.
+    /// Leave the member running; the cluster's delete stops it. The reconciler uses this in place of
+    /// [`Self::StopAndKeepData`] if the cluster may stay.
     LeaveRunning,
-    /// It is in the cluster no more: stop it.
+    /// The member is no longer in the member list: only stop it.
     AlreadyRemoved,
-    /// Remove it from the cluster through another member, then stop it.
+    /// Remove the member from the cluster through another member, then stop it.
     RemoveAndStop,
-    /// Remove a founder first that was given up: it counts for the quorum, and never voted.
+    /// First remove an initial member that never started and whose server has left: it counts for the quorum, and never
+    /// voted.
     RemoveAbandonedMemberFirst,
     Refuse(LeavingRefusal),
 }
@@ -74,25 +79,21 @@ pub enum LeaveDecision {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum LeavingRefusal {
-    /// The members that would stay healthy are no quorum of those that would remain.
+    /// The healthy voters that would remain are not a quorum of all remaining voters.
     #[strum(serialize = "breaks-quorum")]
-    WouldLoseQuorum {
-        /// Voters that would remain.
-        remaining_voters: usize,
-        healthy: usize,
-    },
-    /// No member answers, and others may still run.
+    WouldLoseQuorum { remaining_voters: usize, healthy: usize },
+    /// No member responds, and other members may still be running.
     NoQuorum,
-    /// It is the last one, and its cluster is to stay: a new member would find nothing to join.
+    /// The member is the last one of a cluster that is to stay, so a new member would find nothing to join.
     #[strum(serialize = "last-member")]
     LastMember,
-    /// It is to be replaced, and no other server of its cluster runs.
+    /// The server is to be replaced, and no other server of its cluster runs.
     #[strum(serialize = "last-server")]
     LastRunningServer,
-    /// It is the last one, and the members of these servers are to be there, and have not joined yet.
+    /// The member is the last one, and the members that are planned for other servers have not joined yet.
     #[strum(serialize = "successors-pending")]
     OthersNotJoinedYet {
-        /// Their names.
+        /// The names of the servers whose members have not joined yet.
         incoming_servers: Vec<String>,
     },
     /// The voters hold different data, and this member's may be right.
@@ -101,7 +102,8 @@ pub enum LeavingRefusal {
 }
 
 impl LeavingRefusal {
-    /// Whether it may well pass by itself: a leader is elected within seconds, and others of the same run may be on their way.
+    /// Whether the refusal may resolve by itself, so that a retry makes sense: a leader is elected within seconds, and
+    /// other members of the same run may be starting.
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -115,7 +117,7 @@ impl LeavingRefusal {
 }
 
 impl LeavingRefusal {
-    /// Whether other members have to get healthy first.
+    /// Whether the refusal lasts until other members are healthy.
     pub fn needs_healthy_peers(&self) -> bool {
         matches!(self, Self::WouldLoseQuorum { .. } | Self::NoQuorum)
     }
@@ -155,24 +157,24 @@ impl fmt::Display for LeavingRefusal {
     }
 }
 
-/// Decides how `name` leaves. `members` is the member list that a quorum confirmed, if any. `others_run`: a member that stays is running, or its
-/// server is unreachable.
+/// Decides how the member on the server `name` leaves. `members` is the member list that a quorum confirmed, if any.
+/// `others_run`: a member that stays is running, or its server is unreachable.
 ///
-/// No cluster ends here. Terraform says which members stay member by member, in any order, and that the cluster is to end is not
-/// said to its members at all.
+/// This decision never destroys a cluster. Terraform reveals which members stay one at a time and in any order, and
+/// never tells the members that the cluster is destroyed.
 pub fn decide_leave(
     name: &str,
-    fate: DeleteReason,
+    delete_reason: DeleteReason,
     run: &PlannedMembership<'_>,
     members: Option<&[ListedMember]>,
     others_run: bool,
 ) -> LeaveDecision {
     let Some(members) = members else {
-        // A cluster that was being ended gets no quorum any more, and what rests keeps its data.
+        // A cluster whose teardown has begun gets no quorum again, and a member that is stopped for it keeps its data.
         return if others_run && !run.teardown_has_begun {
             LeaveDecision::Refuse(LeavingRefusal::NoQuorum)
         } else {
-            decide_for_last_member(name, fate, run)
+            decide_for_last_member(name, delete_reason, run)
         };
     };
     let Some(own) = members.iter().find(|peer| peer.name == name) else {
@@ -180,21 +182,21 @@ pub fn decide_leave(
     };
     let others: Vec<&ListedMember> = members.iter().filter(|peer| peer.name != name).collect();
     if others.is_empty() {
-        return decide_for_last_member(name, fate, run);
+        return decide_for_last_member(name, delete_reason, run);
     }
     // No remaining member would need a quorum.
     let goes = |peer: &&ListedMember| {
         run.leaving_servers.contains(&peer.name) || run.servers_without_member.contains(&peer.name)
     };
-    let ends = fate == DeleteReason::PermanentRemoval && run.incoming_servers.is_empty() && !run.cluster_stays;
+    let ends = delete_reason == DeleteReason::PermanentRemoval && run.incoming_servers.is_empty() && !run.cluster_stays;
     if ends && others.iter().all(goes) {
         return LeaveDecision::StopAndKeepData;
     }
     let remaining_voters = others.iter().filter(|peer| peer.is_voter).count();
     let healthy = others.iter().filter(|peer| peer.is_voter && peer.is_healthy).count();
-    // One that is gone had no part in the quorum that confirms the list, and its absence takes nothing from that. A member that can't be
-    // asked does not matter then: a member may have joined that the state of this one does not know.
-    // A member that another run left running counts as gone, and still votes.
+    // A member that is gone had no part in the quorum that confirmed the list, so removing it takes nothing from that
+    // quorum. A member that can't be queried does not matter then: one may have joined that this member's state does
+    // not know. A member that another run left running counts as gone, but still votes.
     let had_a_vote = own.is_voter && (own.is_healthy || !run.servers_without_member.contains(name));
     if had_a_vote && healthy < quorum(remaining_voters) {
         let given_up = others.iter().any(|peer| peer.is_voter && peer.is_abandoned);
@@ -209,8 +211,8 @@ pub fn decide_leave(
     LeaveDecision::RemoveAndStop
 }
 
-/// Decides for the case that no member of the cluster would remain.
-fn decide_for_last_member(name: &str, fate: DeleteReason, run: &PlannedMembership<'_>) -> LeaveDecision {
+/// Decides how a member leaves if no member of the cluster would remain.
+fn decide_for_last_member(name: &str, delete_reason: DeleteReason, run: &PlannedMembership<'_>) -> LeaveDecision {
     let incoming_servers: Vec<String> = run
         .incoming_servers
         .iter()
@@ -219,7 +221,7 @@ fn decide_for_last_member(name: &str, fate: DeleteReason, run: &PlannedMembershi
         .collect();
     if !incoming_servers.is_empty() {
         LeaveDecision::Refuse(LeavingRefusal::OthersNotJoinedYet { incoming_servers })
-    } else if fate == DeleteReason::Replacement || run.cluster_stays {
+    } else if delete_reason == DeleteReason::Replacement || run.cluster_stays {
         LeaveDecision::Refuse(LeavingRefusal::LastMember)
     } else {
         LeaveDecision::StopAndKeepData
@@ -255,25 +257,25 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// Where `leaving` go and `coming` are to be there.
+    /// The decision in a run that removes the members of `leaving`, and is to have those of `incoming_servers`.
     fn decide_with_plan(
         name: &str,
-        fate: DeleteReason,
-        (leaving, coming, cluster_stays): (&[&str], &[&str], bool),
+        delete_reason: DeleteReason,
+        (leaving, incoming_servers, cluster_stays): (&[&str], &[&str], bool),
         members: Option<&[ListedMember]>,
         others_run: bool,
     ) -> LeaveDecision {
         let run = PlannedMembership {
             cluster_stays,
             leaving_servers: &name_set(leaving),
-            incoming_servers: &name_set(coming),
+            incoming_servers: &name_set(incoming_servers),
             servers_without_member: &BTreeSet::new(),
             teardown_has_begun: false,
         };
-        decide_leave(name, fate, &run, members, others_run)
+        decide_leave(name, delete_reason, &run, members, others_run)
     }
 
-    /// And nothing is known of the others.
+    /// The decision for a member that leaves permanently, in a run with no known plans for the other members.
     fn decide_leaving_alone(name: &str, members: Option<&[ListedMember]>, others_run: bool) -> LeaveDecision {
         decide_with_plan(
             name,
@@ -288,9 +290,9 @@ mod tests {
     fn members_that_all_leave_need_no_membership_changes() {
         let all: &[&str] = &["s0", "s1", "s2"];
         let members = voters_with_health(&[true, false, false]);
-        let decided = |fate| decide_with_plan("s0", fate, (all, &[], false), Some(&members), true);
+        let decided = |delete_reason| decide_with_plan("s0", delete_reason, (all, &[], false), Some(&members), true);
         assert_eq!(decided(DeleteReason::PermanentRemoval), LeaveDecision::StopAndKeepData);
-        // One that comes again does not leave with those that go for good.
+        // A member that is replaced does not leave with those that leave permanently.
         let refused = quorum_refusal(0);
         assert_eq!(decided(DeleteReason::Replacement), refused);
     }
@@ -342,14 +344,15 @@ mod tests {
         assert_eq!(decide_leaving_alone("s0", None, false), LeaveDecision::StopAndKeepData);
     }
 
-    /// Seen in the simulation: two processes, and a destroy that was killed three times. Each of the last two members waited for the other.
+    /// The simulation found this case with two processes and a destroy that was killed three times: each of the last
+    /// two members waited for the other.
     #[test]
     fn an_interrupted_teardown_needs_no_quorum_to_finish() {
-        let decided = |cluster_stays, coming: &[&str]| {
+        let decided = |cluster_stays, incoming_servers: &[&str]| {
             let run = PlannedMembership {
                 cluster_stays,
                 leaving_servers: &name_set(&["s0"]),
-                incoming_servers: &name_set(coming),
+                incoming_servers: &name_set(incoming_servers),
                 servers_without_member: &name_set(&["s1", "s2"]),
                 teardown_has_begun: true,
             };
@@ -388,11 +391,11 @@ mod tests {
 
     #[test]
     fn the_last_member_waits_for_incoming_members() {
-        let last = |coming: &[&str], stays, members: Option<&[ListedMember]>| {
+        let last = |incoming_servers: &[&str], stays, members: Option<&[ListedMember]>| {
             decide_with_plan(
                 "s0",
                 DeleteReason::PermanentRemoval,
-                (&["s0"], coming, stays),
+                (&["s0"], incoming_servers, stays),
                 members,
                 false,
             )
@@ -412,11 +415,11 @@ mod tests {
         // All that there are leave, and the cluster stays: one after the other.
         let three = voters_with_health(&[true, true, true]);
         let all: &[&str] = &["s0", "s1", "s2"];
-        let of_three = |coming: &[&str], stays| {
+        let of_three = |incoming_servers: &[&str], stays| {
             decide_with_plan(
                 "s0",
                 DeleteReason::PermanentRemoval,
-                (all, coming, stays),
+                (all, incoming_servers, stays),
                 Some(&three),
                 true,
             )
@@ -442,7 +445,7 @@ mod tests {
             decide_leave("s1", DeleteReason::PermanentRemoval, &run, Some(&members), true)
         };
         assert_eq!(decided(&no_servers), quorum_refusal(1));
-        // s0 may as well have lost its data, and be wanted.
+        // s0 may as well have lost its data, and be desired.
         assert_eq!(decided(&servers_without_member), LeaveDecision::StopAndKeepData);
     }
 
@@ -483,7 +486,7 @@ mod tests {
             healthy in prop::collection::vec(any::<bool>(), 1..9),
             who in 0usize..9,
             leaving in prop::collection::btree_set(0usize..9, 0..9),
-            coming in prop::collection::btree_set(0usize..10, 0..2),
+            incoming_servers in prop::collection::btree_set(0usize..10, 0..2),
             gone in prop::collection::btree_set(0usize..9, 0..3),
             cluster_stays in any::<bool>(),
             replaced in any::<bool>(),
@@ -493,23 +496,23 @@ mod tests {
             let named = |numbers: BTreeSet<usize>| -> BTreeSet<String> {
                 numbers.into_iter().map(|number| format!("s{number}")).collect()
             };
-            let (mut leaving, mut coming) = (named(leaving), named(coming));
-            leaving.retain(|server| !coming.contains(server));
-            coming.remove(&name);
-            let fate = if replaced { DeleteReason::Replacement } else { DeleteReason::PermanentRemoval };
+            let (mut leaving, mut incoming_servers) = (named(leaving), named(incoming_servers));
+            leaving.retain(|server| !incoming_servers.contains(server));
+            incoming_servers.remove(&name);
+            let delete_reason = if replaced { DeleteReason::Replacement } else { DeleteReason::PermanentRemoval };
             if !replaced {
                 leaving.insert(name.clone());
             }
             let gone = named(gone);
-            let run = PlannedMembership { cluster_stays, leaving_servers: &leaving, incoming_servers: &coming, servers_without_member: &gone, teardown_has_begun: false };
+            let run = PlannedMembership { cluster_stays, leaving_servers: &leaving, incoming_servers: &incoming_servers, servers_without_member: &gone, teardown_has_begun: false };
             let rest: Vec<_> = members.iter().filter(|peer| peer.name != name).collect();
-            match decide_leave(&name, fate, &run, Some(&members), true) {
+            match decide_leave(&name, delete_reason, &run, Some(&members), true) {
                 LeaveDecision::RemoveAndStop => {
                     let healthy = rest.iter().filter(|peer| peer.is_healthy).count();
                     prop_assert!(healthy >= quorum(rest.len()) || gone.contains(&name));
                 }
                 LeaveDecision::StopAndKeepData => {
-                    prop_assert!(!replaced && !cluster_stays && coming.is_empty());
+                    prop_assert!(!replaced && !cluster_stays && incoming_servers.is_empty());
                     prop_assert!(rest.iter().all(|peer| leaving.contains(&peer.name) || gone.contains(&peer.name)));
                 }
                 LeaveDecision::RemoveAbandonedMemberFirst => prop_assert!(false, "no member was given up"),

@@ -1,12 +1,12 @@
-//! The advice for a cluster that has no data any more. Warnings and refusals give the same.
+//! The advice for a cluster that has lost all its data. Warnings and refusals share it.
 
-/// The ways on from an etcd cluster that has no data any more.
+/// The advice for an etcd cluster that has lost all its data.
 pub const ETCD_DATA_LOST_ADVICE: &str = "If the old machines still exist, put their addresses back, and apply. If the data is on volumes, mount them, and \
     apply again. If a rollback was interrupted, put its `recovery` back, and apply: the previous data is in `member.before-<time>` in the data \
     directories. If you have a snapshot, follow \"Roll back to a snapshot\" in the guide \"Disaster recovery\", which keeps the CAs. Otherwise replace \
     the cluster with a new one, which gets a new ID and new CAs:\n\n  terraform apply -replace=etcd_cluster.<name>\n\nTo restore the new cluster from a snapshot, first add `restore = { \
     snapshot_file = \"<file>\" }` to the etcd_cluster. Without `restore` the new cluster starts empty";
-/// The same for k3s.
+/// The advice for a k3s cluster that has lost all its data.
 pub const K3S_DATA_LOST_ADVICE: &str = "If the old machines still exist, put their addresses back, and apply. If the data is on volumes, mount them, and \
     apply again. Otherwise first save the cluster's token: no k3s snapshot can be \
     restored without it, and a new cluster gets another one unless you set `token`. It is in the state:\n\n  terraform state pull >k3s-lost.tfstate\n\nThen \

@@ -1,45 +1,48 @@
-//! Whether a plan that replaces machines leaves a quorum. Terraform destroys instances without asking the provider, so only the plan can tell.
+//! Whether a plan that replaces machines leaves a quorum. Terraform destroys instances without asking the provider, so
+//! only the plan can tell.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::quorum;
 
-/// What a plan says about the machine of a server.
+/// What a plan does with the machine of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MachinePlan {
     Stays,
-    /// The server leaves the cluster, which the provider guards by itself.
+    /// The server is removed from the cluster. The provider checks that removal separately.
     LeavesCluster,
-    /// Values that go with a machine are not known yet. That has harmless causes too.
+    /// Values that belong to the machine are unknown in the plan, so it may be replaced. That has harmless causes too.
     MayBeReplaced,
-    /// Its `instance_id` changes.
+    /// The server's `instance_id` changes, so its machine is replaced.
     Replaced,
 }
 
-/// What a refresh has found missing.
+/// The servers that a refresh found without data, unreachable, or with a member that is down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnavailableServers {
     pub without_data: BTreeSet<String>,
     pub unreachable: BTreeSet<String>,
-    /// Servers that were reached, and whose members are stopped, can't start, or do not answer.
+    /// Servers that were reached, and whose members are stopped, can't start, or do not respond.
     pub with_member_down: BTreeSet<String>,
 }
 
-/// A plan after which too few members may be left.
+/// Describes a plan whose machine replacements may leave too few members for a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumRisk {
     /// The servers whose machines are, or may be, replaced.
     pub replaced_servers: Vec<String>,
-    /// The other servers that can't be counted on.
+    /// The servers that are not replaced, but can't be counted on for the quorum.
     pub unavailable_servers: Vec<String>,
-    /// Those of them whose members are down.
+    /// The unavailable servers whose members are down.
     pub servers_with_member_down: Vec<String>,
     pub server_count: usize,
-    /// Whether changed instance IDs, missing data and members that are down alone leave no quorum.
+    /// Whether the quorum is lost even if only changed instance IDs, missing data and members that are down are
+    /// counted.
     pub quorum_loss_is_certain: bool,
 }
 
-/// `machines` has all servers of the state.
+/// The risk to the quorum from a plan that replaces machines; `None` if enough members are left. `machines` has all
+/// servers of the state.
 pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &UnavailableServers) -> Option<QuorumRisk> {
     let (mut replaced_servers, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
     for (name, machine) in machines {
@@ -54,7 +57,7 @@ pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &Unava
         }
     }
     let spare = machines.len().saturating_sub(quorum(machines.len()));
-    // To replace the machine of a broken member is the repair.
+    // Replacing the machine of a broken member is its repair.
     let is_repair = replaced_servers.len() <= spare.max(1)
         && replaced_servers
             .iter()
@@ -77,11 +80,11 @@ pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &Unava
     })
 }
 
-/// The voters of a cluster whose servers get the addresses of empty machines.
+/// The counts of a cluster's voters, for a change that gives servers the addresses of empty machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VotersAfterRelocation {
     pub total: usize,
-    /// How many have their data at their planned addresses.
+    /// How many voters have their data at their planned addresses.
     pub with_data: usize,
     pub unreachable: usize,
 }
@@ -91,7 +94,8 @@ impl VotersAfterRelocation {
         self.with_data >= quorum(self.total)
     }
 
-    /// Whether the change would give up a quorum that `old_machines` with data still complete. Otherwise a recovery or a restore needs the new addresses.
+    /// Whether the change would give up a quorum that the `old_machines` with data could still complete. If not, the
+    /// new addresses are allowed, since a recovery or a restore needs them.
     pub fn abandons_quorum_on_old_machines(self, old_machines: usize) -> bool {
         !self.keeps_quorum()
             && old_machines > 0
@@ -104,11 +108,11 @@ mod tests {
     use super::MachinePlan::{LeavesCluster, MayBeReplaced, Replaced, Stays};
     use super::*;
 
-    fn quorum_loss_certainty(machines: [MachinePlan; 3], without_data: &[&str], unreached: &[&str]) -> Option<bool> {
+    fn quorum_loss_certainty(machines: [MachinePlan; 3], without_data: &[&str], unreachable: &[&str]) -> Option<bool> {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let absent = UnavailableServers {
             without_data: names(without_data),
-            unreachable: names(unreached),
+            unreachable: names(unreachable),
             ..UnavailableServers::default()
         };
         let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();

@@ -6,17 +6,17 @@ use std::fmt;
 use super::leadership::{LeaderCandidate, LeaderPreference};
 use super::{quorum, voter_may_pause};
 
-/// How far a member may be behind before it may be receiving a snapshot: as many entries as etcd keeps for slow followers
-/// (`SnapshotCatchUpEntries` in its `etcdserver/server.go`).
+/// How many log entries a member may lag before it may be receiving a snapshot: as many entries as etcd keeps for slow
+/// followers (`SnapshotCatchUpEntries` in its `etcdserver/server.go`).
 const SNAPSHOT_CATCH_UP_ENTRIES: u64 = 5000;
 
-/// A member of the list, as the survey saw it.
+/// A member of the member list, with the status that it reported in the survey.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SurveyedMember {
     pub id: u64,
     pub name: String,
     pub is_voter: bool,
-    /// Its status; `None` if it does not answer, or knows no leader.
+    /// The member's status; `None` if it does not respond, or knows no leader.
     pub status: Option<VersionAndProgress>,
 }
 
@@ -24,39 +24,40 @@ pub struct SurveyedMember {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionAndProgress {
     pub version: (u64, u64, u64),
-    /// How far it has applied the log.
+    /// The index up to which the member has applied the log.
     pub applied_index: u64,
-    /// How far the log is committed, as far as it knows.
+    /// The index up to which the log is committed, as far as the member knows.
     pub committed_index: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DefragmentStep {
-    /// This member.
+    /// Defragment the member with this ID.
     Defragment(u64),
-    /// The leader is next: another one is to lead first.
+    /// The leader, which has this ID, is next: move the leadership to another member first.
     MoveLeader(u64),
     Done,
     Refuse(MaintenanceRefusal),
 }
 
-/// Why a member is left alone.
+/// Why a maintenance action on a member is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MaintenanceRefusal {
     Unresponsive(String),
-    /// Without it there would be no quorum.
+    /// The cluster would have no quorum while this member is defragmented.
     WouldLoseQuorum {
         server: String,
         voters: usize,
-        /// How many of the others are healthy.
+        /// How many of the other voters are healthy.
         healthy: usize,
         /// The voters that are not healthy.
         unhealthy_voters: Vec<String>,
     },
-    /// A member may be receiving a snapshot, and its version may lose data when it is defragmented then.
+    /// The member lags so far that it may be receiving a snapshot, and its etcd version may lose data if it is
+    /// defragmented then.
     MayBeReceivingSnapshot {
         server: String,
-        /// By how many entries.
+        /// How many log entries the member is behind.
         lag_entries: u64,
         version: (u64, u64, u64),
     },
@@ -94,7 +95,7 @@ impl fmt::Display for MaintenanceRefusal {
     }
 }
 
-/// Whether this version may damage data where a snapshot is being applied to what is defragmented.
+/// Whether this etcd version may damage its data if it is defragmented while it applies a snapshot.
 fn has_defragment_snapshot_bug(version: (u64, u64, u64)) -> bool {
     match version {
         (3, 5, patch) => patch < 23,
@@ -103,24 +104,25 @@ fn has_defragment_snapshot_bug(version: (u64, u64, u64)) -> bool {
     }
 }
 
-/// Which member is defragmented next: of those that are `wanted` and not `done`, in the order of their names, the leader last. A member serves no
-/// requests meanwhile, so the others must be a quorum, as for a restart. `moved`: it was tried already to have another one lead.
+/// Decides which member is defragmented next: one of the `desired` that is not `done`, in the order of their names,
+/// with the leader last. A member serves no requests during its defragmentation, so the others must be a quorum, as for
+/// a restart. `moved`: moving the leadership was already tried.
 pub fn next_defragment_step(
     members: &[SurveyedMember],
     leader: u64,
-    wanted: &BTreeSet<String>,
+    desired: &BTreeSet<String>,
     done: &BTreeSet<u64>,
     moved: bool,
 ) -> DefragmentStep {
     let mut left: Vec<&SurveyedMember> = members
         .iter()
-        .filter(|one| wanted.contains(&one.name) && !done.contains(&one.id))
+        .filter(|one| desired.contains(&one.name) && !done.contains(&one.id))
         .collect();
     left.sort_by_key(|one| (one.id == leader, one.name.clone()));
     let Some(next) = left.first() else {
         return DefragmentStep::Done;
     };
-    let Some(says) = &next.status else {
+    let Some(report) = &next.status else {
         return DefragmentStep::Refuse(MaintenanceRefusal::Unresponsive(next.name.clone()));
     };
     let others = || members.iter().filter(|one| one.is_voter && one.id != next.id);
@@ -140,12 +142,12 @@ pub fn next_defragment_step(
         .iter()
         .filter_map(|one| Some(one.status.as_ref()?.committed_index))
         .max();
-    let behind = committed.unwrap_or_default().saturating_sub(says.applied_index);
-    if behind > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(says.version) {
+    let behind = committed.unwrap_or_default().saturating_sub(report.applied_index);
+    if behind > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(report.version) {
         return DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot {
             server: next.name.clone(),
             lag_entries: behind,
-            version: says.version,
+            version: report.version,
         });
     }
     if next.id == leader && healthy > 0 && !moved {
@@ -154,7 +156,7 @@ pub fn next_defragment_step(
     DefragmentStep::Defragment(next.id)
 }
 
-/// Leaves out the followers that a peer has `lost`, if another healthy follower can lead.
+/// Removes from `members` the followers that a peer has `lost` its connection to, if another healthy follower can lead.
 pub fn exclude_disconnected_followers(members: &mut Vec<SurveyedMember>, leader: u64, lost: &BTreeSet<u64>) {
     let is_fit =
         |one: &SurveyedMember| one.is_voter && one.id != leader && one.status.is_some() && !lost.contains(&one.id);
@@ -163,17 +165,19 @@ pub fn exclude_disconnected_followers(members: &mut Vec<SurveyedMember>, leader:
     }
 }
 
-/// The next leader: the one that is asked for, or else the best of the healthy followers.
+/// The ID of the next leader: the member that the user names, or else the best of the healthy followers. `None` if the
+/// named member already leads.
 ///
 /// # Errors
-/// A message that says why no member can lead.
+///
+/// A message that explains why no member can lead.
 pub fn choose_next_leader(
     members: &[SurveyedMember],
     leader: u64,
-    wanted: Option<&str>,
+    desired: Option<&str>,
     preference: &LeaderPreference,
 ) -> Result<Option<u64>, String> {
-    if let Some(name) = wanted {
+    if let Some(name) = desired {
         let Some(one) = members.iter().find(|one| one.name == name) else {
             return Err(format!(
                 "server {name} has no member in the member list. Name a server that has a voting member"
@@ -206,16 +210,17 @@ pub fn choose_next_leader(
 /// The history that a compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryToKeep {
-    /// Everything from this revision on.
+    /// Keep everything from this revision on.
     FromRevision(i64),
-    /// So many revisions.
+    /// Keep this many of the newest revisions.
     LastRevisions(i64),
 }
 
-/// Up to which revision to compact; `None` if there is nothing to drop.
+/// The revision to compact up to; `None` if there is nothing to drop.
 ///
 /// # Errors
-/// If that revision has not been yet.
+///
+/// If the requested revision does not exist yet.
 pub fn compaction_revision(current: i64, history: HistoryToKeep) -> Result<Option<i64>, String> {
     match history {
         HistoryToKeep::FromRevision(revision) if revision > current => Err(format!(
@@ -228,9 +233,10 @@ pub fn compaction_revision(current: i64, history: HistoryToKeep) -> Result<Optio
     }
 }
 
-/// Whether the alarm of a database that was full may be taken back.
+/// Checks that a database is below its quota again, so that its NOSPACE alarm may be disarmed.
 ///
 /// # Errors
+///
 /// If the database still fills its quota.
 pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), String> {
     if quota > 0 && size >= quota {
@@ -242,13 +248,13 @@ pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), 
     Ok(())
 }
 
-/// The alarm CORRUPT has this in place of a member's ID where no majority agrees, so that etcd can't tell whose data are right
+/// The member ID in a CORRUPT alarm when no majority agrees, so that etcd can't determine whose data is right
 /// (`etcdserver/corrupt.go`, etcd 3.5 and later).
 pub const UNKNOWN_CORRUPT_MEMBER_ID: u64 = 0;
 
-/// The members whose data differ from the others', and that keep `own` from being restarted, removed or added: all but itself, as long as
-/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`UNKNOWN_CORRUPT_MEMBER_ID`] among
-/// them no member may be disturbed: any of them may have the only right ones.
+/// The listed members with a CORRUPT alarm that keep `own` from being restarted, removed or added. The result is empty
+/// if `own` is corrupt itself, since its replacement fetches the data of the others. If it is
+/// [`UNKNOWN_CORRUPT_MEMBER_ID`], no member may be disturbed: any of them may have the only correct data.
 #[must_use]
 pub fn blocking_corrupt_members(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
     if corrupt.contains(&UNKNOWN_CORRUPT_MEMBER_ID) {
@@ -260,7 +266,8 @@ pub fn blocking_corrupt_members(corrupt: &[u64], listed: &[u64], own: Option<u64
     corrupt.iter().copied().filter(|id| listed.contains(id)).collect()
 }
 
-/// The free bytes that a defragmentation needs. etcd writes a copy of all that is in use, and may need a new file of 64 MB for its log meanwhile.
+/// The free bytes that a defragmentation needs. etcd writes a copy of all that is in use, and may need a new file of 64
+/// MB for its log meanwhile.
 pub fn free_bytes_to_defragment(in_use: u64) -> u64 {
     in_use.saturating_add(in_use / 10).saturating_add(64_000_000)
 }
@@ -276,7 +283,7 @@ mod tests {
         assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(2)), [1]);
         assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(1)), Vec::<u64>::new());
         assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], None), [1]);
-        // It was taken out, and another one is to come.
+        // The member was removed, and another one is to join.
         assert_eq!(blocking_corrupt_members(&[1], &[2, 3], None), Vec::<u64>::new());
         assert_eq!(
             blocking_corrupt_members(&[0, 1], &[1, 2, 3], Some(1)),
@@ -325,28 +332,28 @@ mod tests {
             member(3, true, RECENT_VERSION),
         ];
         let mut done = BTreeSet::new();
-        let wanted = member_names(&members);
+        let desired = member_names(&members);
         assert_eq!(
-            next_defragment_step(&members, 1, &wanted, &done, false),
+            next_defragment_step(&members, 1, &desired, &done, false),
             DefragmentStep::Defragment(2)
         );
         done.insert(2);
         assert_eq!(
-            next_defragment_step(&members, 1, &wanted, &done, false),
+            next_defragment_step(&members, 1, &desired, &done, false),
             DefragmentStep::Defragment(3)
         );
         done.insert(3);
         assert_eq!(
-            next_defragment_step(&members, 1, &wanted, &done, false),
+            next_defragment_step(&members, 1, &desired, &done, false),
             DefragmentStep::MoveLeader(1)
         );
         assert_eq!(
-            next_defragment_step(&members, 2, &wanted, &done, true),
+            next_defragment_step(&members, 2, &desired, &done, true),
             DefragmentStep::Defragment(1)
         );
         done.insert(1);
         assert_eq!(
-            next_defragment_step(&members, 2, &wanted, &done, true),
+            next_defragment_step(&members, 2, &desired, &done, true),
             DefragmentStep::Done
         );
     }
@@ -372,18 +379,18 @@ mod tests {
             member(2, true, Some((3, 5, 22))),
             member(3, true, RECENT_VERSION),
         ];
-        let wanted = ["s2".to_owned()].into();
-        let next = |members: &[SurveyedMember]| next_defragment_step(members, 1, &wanted, &BTreeSet::new(), false);
+        let desired = ["s2".to_owned()].into();
+        let next = |members: &[SurveyedMember]| next_defragment_step(members, 1, &desired, &BTreeSet::new(), false);
         assert_eq!(next(&members), DefragmentStep::Defragment(2));
-        if let Some(says) = &mut members[1].status {
-            says.applied_index = 100;
+        if let Some(report) = &mut members[1].status {
+            report.applied_index = 100;
         }
         assert!(matches!(
             next(&members),
             DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot { lag_entries: 9900, .. })
         ));
-        if let Some(says) = &mut members[1].status {
-            says.version = (3, 5, 23);
+        if let Some(report) = &mut members[1].status {
+            report.version = (3, 5, 23);
         }
         assert_eq!(next(&members), DefragmentStep::Defragment(2));
     }
@@ -396,11 +403,11 @@ mod tests {
             member(3, false, RECENT_VERSION),
             member(4, true, None),
         ];
-        if let Some(says) = &mut members[0].status {
-            says.applied_index = 9;
+        if let Some(report) = &mut members[0].status {
+            report.applied_index = 9;
         }
         let successor =
-            |members, leader, wanted| choose_next_leader(members, leader, wanted, &LeaderPreference::default());
+            |members, leader, desired| choose_next_leader(members, leader, desired, &LeaderPreference::default());
         assert_eq!(successor(&members, 2, None), Ok(Some(1)));
         assert_eq!(successor(&members, 1, None), Ok(Some(2)));
         assert_eq!(successor(&members, 1, Some("s1")), Ok(None));
@@ -428,7 +435,8 @@ mod tests {
     }
 
     proptest! {
-        /// With any members down, a defragmentation never leaves fewer healthy voters than a quorum, but where one or two are all there are.
+        /// Whichever members are down, a defragmentation never leaves fewer healthy voters than a quorum, except in a
+        /// cluster of one or two voters.
         #[test]
         fn defragmentation_always_keeps_a_quorum(voters in 1_usize..8, down in proptest::collection::btree_set(0_u64..8, 0..8), leader in 0_u64..8) {
             let voters = u64::try_from(voters).unwrap_or_default();

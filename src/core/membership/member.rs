@@ -1,6 +1,5 @@
-//! The next step of one member: observe, decide here, perform, and observe again. Killed between any two
-//! steps, the next run finds its place by observing.
-//!
+//! Decides the next step of one member, in a loop that observes, decides, performs and observes again. If a run is
+//! killed between any two steps, the next run finds its place by observing.
 #![doc = include_str!("member.md")]
 
 mod adoption;
@@ -24,9 +23,9 @@ use super::{quorum, voter_may_pause};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDirState {
-    /// Nothing, or it is not there.
+    /// The data directory is empty, or does not exist.
     Empty,
-    /// The data of an etcd member.
+    /// The directory has the data of an etcd member.
     MemberData,
     /// The data of a member that k3s has marked as removed.
     RemovedMemberData,
@@ -38,7 +37,7 @@ pub enum DataDirState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberServiceState {
     Stopped,
-    /// Its process runs; it may still wait for its peers.
+    /// The member's process runs; it may still be waiting for its peers.
     Running,
     Failed,
 }
@@ -46,48 +45,53 @@ pub enum MemberServiceState {
 /// The observed state of the member's server, compared with the desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedMember {
-    /// The token of the founding permit that the server holds.
+    /// The cluster token in the server's bootstrap permit; `None` if it has no permit.
     pub bootstrap_permit_token: Option<String>,
-    /// Whether that was issued for the cluster's peer URLs as they are wanted. With others the member would found another cluster.
+    /// Whether the bootstrap permit was issued for the cluster's desired peer URLs. With other URLs the member would
+    /// bootstrap a different cluster.
     pub permit_matches_peer_urls: bool,
-    /// The token that is written down on the server.
+    /// The cluster token that is stored on the server.
     pub cluster_token: Option<String>,
-    /// Whether its file is there, and is empty or cut off. `token` is `None` then.
+    /// Whether the token file exists, but is empty or truncated. `cluster_token` is `None` then.
     pub token_file_is_damaged: bool,
-    /// The IDs in its data, if they were read.
+    /// The cluster ID and member ID in the member's data, if they were read.
     pub ids_in_data: Option<ClusterAndMemberId>,
-    /// A mount point for its data at which nothing is mounted.
+    /// A mount point for the member's data at which nothing is mounted.
     pub unmounted_mount_point: Option<String>,
     /// A mount point inside the data of a member that does not run.
     pub nested_mount_point: Option<String>,
-    /// Whether no member was ever installed there: a token, and perhaps a permit, is all that an interrupted create of a cluster leaves.
+    /// Whether no member was ever installed on the server. An interrupted create of a cluster leaves only a token, and
+    /// perhaps a permit.
     pub was_never_installed: bool,
     pub data: DataDirState,
-    /// Another directory that its files are for, if that has a member's data.
+    /// The data directory that the installed files name, if it is not the desired one and has a member's data.
     pub other_data_dir: Option<String>,
     /// Whether the data was restored from a snapshot for this cluster. Such data may exist together with a permit.
     pub data_is_from_snapshot: bool,
     pub service: MemberServiceState,
-    /// Whether binary, configuration, certificates and unit are as wanted.
+    /// Whether the binary, configuration, certificates and unit are as desired.
     pub files_are_up_to_date: bool,
-    /// Whether what is not as wanted needs a restart of a running member.
+    /// Whether a difference from the desired state needs a restart of the running member.
     pub restart_needed: bool,
-    /// Whether a certificate has ended that it shows, which etcd reads again at each handshake, and nothing else of its trust changes.
+    /// Whether a certificate that the member presents has expired, while nothing else in its trust changes. etcd reads
+    /// that certificate again at each handshake.
     pub certificate_has_expired: bool,
-    /// Whether an authority has ended that it trusts alone, and another one takes its place. No new connection between members can be made.
+    /// Whether the only CA that the member trusts has expired, and is being replaced. Members can't make new
+    /// connections to each other then.
     pub ca_has_expired: bool,
-    /// Another process that has one of the member's ports.
+    /// One of the member's ports that another process uses, with that process.
     pub port_in_use: Option<(u16, String)>,
-    /// The minor version of etcd that a member which does not run ran last, as far as that is known.
+    /// The minor version of etcd that a stopped member ran last, if it is known.
     pub last_minor_version: Option<u64>,
-    /// How far it has come, if the member ran under another service and is being adopted from it.
+    /// The stage of the adoption, if the member ran under another service and is being adopted from it.
     pub adoption: Option<AdoptionStage>,
-    /// Whether its files are for another peer URL than the wanted one. The others may know it by that alone.
+    /// Whether the installed files have a different peer URL than the desired one. The other members may know this
+    /// member only by that URL.
     pub files_have_old_peer_url: bool,
 }
 
 impl ObservedMember {
-    /// A member that runs, with everything in place, and has to be restarted.
+    /// The observation of a member that runs, has all files in place, and has to be restarted.
     pub fn needing_restart(token: &str) -> Self {
         Self {
             bootstrap_permit_token: None,
@@ -118,48 +122,50 @@ impl ObservedMember {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportedRole {
     Voter,
-    /// It receives the log, and does not vote yet.
+    /// The member receives the log, and does not vote yet.
     Learner,
 }
 
-/// The cluster as the other members see it.
+/// The state of the cluster, as its other members report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObservedCluster {
     /// No member reports a leader.
     NoQuorum,
-    /// It has a leader.
+    /// The cluster has a leader.
     HasLeader(ClusterWithLeader),
 }
 
-/// A cluster that has a leader.
+/// What one member's next step needs to know about a cluster that has a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterWithLeader {
-    /// This member's entry in the member list.
+    /// This member's status in the member list.
     pub own_status: MemberListStatus,
     pub other_voters: usize,
     pub healthy_other_voters: usize,
     pub this_member_leads: bool,
-    /// The oldest and the newest minor version among the other members that answer: 5 for etcd 3.5.
+    /// The oldest and the newest minor version among the other members that respond: 5 for etcd 3.5.
     pub minor_version_range: Option<(u64, u64)>,
     /// Another server's learner, if there is one.
     pub other_learner: Option<OtherLearner>,
-    /// Whether one of the other voters never started, and is of a server that the cluster does not have any more: a founder that was
-    /// given up. It counts for every quorum.
+    /// Whether another voter never started, and its server is no longer part of the cluster. Such an abandoned initial
+    /// member counts for every quorum.
     pub has_abandoned_voter: bool,
-    /// Whether no other member is listed at a peer URL that names a server, as after a start by hand. A member that joins would find none to ask.
+    /// Whether no other member is listed at a peer URL that names a server, as after a manual start. A joining member
+    /// would find no peer to query.
     pub no_peer_url_names_a_server: bool,
-    /// A voter that was added by hand and never started. If its peer URL leads to a new server, etcd there takes that voter's ID.
+    /// The ID of a voter that was added by hand and never started. If its peer URL leads to a new server, etcd there
+    /// takes that voter's ID.
     pub unstarted_voter_id: Option<u64>,
-    /// Which peer URL the list has of this member.
+    /// How this member's peer URLs in the member list compare with the desired one.
     pub listed_peer_urls: ListedPeerUrls,
 }
 
-/// A learner that is not this member's. etcd takes one at a time, so it is in the way of the next one.
+/// The state of another server's learner. etcd allows one learner at a time, so it blocks the next join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherLearner {
-    /// It takes part in the cluster.
+    /// The learner takes part in the cluster.
     Healthy,
-    /// It does not: it never started, or it is down.
+    /// The learner never started, or is down.
     Down,
 }
 
@@ -167,11 +173,11 @@ pub enum OtherLearner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberListStatus {
     NotListed,
-    /// Added, and never started.
+    /// The member was added, and has never started.
     Unstarted,
-    /// Started before, as a voter.
+    /// The member has started at least once, and is a voter.
     Voter,
-    /// Started before, as a learner.
+    /// The member has started at least once, and is a learner.
     Learner,
 }
 
@@ -179,22 +185,23 @@ pub enum MemberListStatus {
 pub struct DesiredMember {
     pub cluster_token: String,
     pub initial_member_count: usize,
-    /// Whether this member is one of them.
+    /// Whether this member is one of those that bootstrap the cluster.
     pub is_initial_member: bool,
-    /// Whether to see that every directed pair is connected, once it runs.
+    /// Whether to verify that every directed pair of members is connected, once this member runs.
     pub verify_peer_connections: bool,
     /// The minor version of etcd: 5 for 3.5.
     pub minor_version: u64,
-    /// Whether the user asks for a downgrade of the cluster, if going back needs one.
+    /// Whether the user allows a downgrade of the cluster, if the older version needs one.
     pub allows_downgrade: bool,
-    /// Whether peers, or it itself, have another address than before.
+    /// Whether the address of this member or of any peer has changed.
     pub peer_addresses_changed: bool,
-    /// Whether the member list may have another peer URL of it than the wanted one.
+    /// Whether the member list may have a peer URL for this member other than the desired one.
     pub listed_peer_url_may_differ: bool,
-    /// The IDs that the state has of it, or else those that it has as a founder.
+    /// The cluster ID and member ID from the state, or else those computed for an initial member.
     pub expected_ids: Option<ClusterAndMemberId>,
     pub cluster_size: ClusterSize,
-    /// The server whose member begins the cluster alone from a snapshot, if that is another one.
+    /// The server on which a rollback restores the cluster, if that is another one and this member has not joined the
+    /// new cluster yet.
     pub restoring_server: Option<String>,
 }
 
@@ -231,7 +238,8 @@ fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory
     if let Some(path) = &observed.other_data_dir {
         return Step::Refuse(MemberRefusal::DataInOtherDirectory(path.clone()));
     }
-    // A permit is consumed before etcd first runs: data beside an unused permit was there before, unless it was made of a snapshot.
+    // A permit is consumed before etcd first runs: data beside an unused permit was there before, unless it was made of
+    // a snapshot.
     let permitted = observed.bootstrap_permit_token.as_deref() == Some(desired.cluster_token.as_str());
     match observed.data {
         DataDirState::WalDeleted => return Step::Refuse(MemberRefusal::WalDeleted),
@@ -251,12 +259,12 @@ fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory
         return step;
     }
     if observed.service == MemberServiceState::Running && observed.restart_needed {
-        // It needs no restart and no other member, and without it the others can't be asked.
+        // Renewing needs no restart and no other member, and the others can't be queried until it is done.
         if observed.certificate_has_expired {
             return Step::Perform(Operation::RenewCertificates);
         }
         if observed.ca_has_expired {
-            // These would have it started with the files that it has.
+            // In these cases the member would be started with the files that it has.
             let as_it_is = observed.files_have_old_peer_url || memory.has_unreadable_log_entries == Some(true);
             return match as_it_is {
                 true => Step::Refuse(MemberRefusal::CaExpired),
@@ -272,13 +280,13 @@ fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory
         return match observed.data {
             DataDirState::MemberData if permitted => Step::InstallAndStart(StartMode::Bootstrap),
             DataDirState::MemberData => next_step_for_stopped_member(observed, memory, desired),
-            // With other names than the others have started with it would be of another cluster. One that has a quorum takes it as the
-            // voter that it lists.
+            // With other peer URLs than the others have started with, the member would form another cluster. A cluster
+            // that has a quorum accepts it as the voter that it lists.
             _ if permitted && observed.permit_matches_peer_urls => Step::InstallAndStart(StartMode::Bootstrap),
             _ => next_join_step(memory, desired, Step::Perform(Operation::AddLearner)),
         };
     }
-    // Without a quorum, a running copy may never answer.
+    // Without a quorum, a running copy may never respond.
     if memory.copied_data_damage.is_some() {
         return Step::Refuse(MemberRefusal::CopiedData);
     }
@@ -296,7 +304,7 @@ fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory
     if !desired.verify_peer_connections && !memory.needs_verification {
         return Step::Done;
     }
-    // A member that was added has a quorum to ask; one that founds may be the first of many.
+    // A member that was added has a quorum to query; an initial member may be the first of many.
     if desired.is_initial_member && !memory.cluster_is_known_to_exist && memory.reported_role.is_none() {
         match memory.initial_members_started {
             None => return Step::Perform(Operation::CountStartedInitialMembers),
@@ -314,13 +322,13 @@ fn next_step_ignoring_nested_mount(observed: &ObservedMember, memory: &RunMemory
     }
 }
 
-/// A member with data goes on with it, unless the cluster says that it was taken out: then it would end by itself, and
-/// joins again.
+/// The next step of a stopped member with data. It starts with that data, unless the cluster has removed it: etcd would
+/// exit then, so the member joins again.
 fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
     let desired_minor = desired.minor_version;
-    let way_back = memory.downgrade_path(desired);
+    let downgrade_path = memory.downgrade_path(desired);
     let goes_back = matches!(
-        way_back,
+        downgrade_path,
         Some(DowngradePath::ReadyForOlderVersion | DowngradePath::StartCurrentVersionFirst)
     );
     let unfit = observed
@@ -330,14 +338,18 @@ fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, d
         (None, _) => Step::ObserveCluster,
         // Two processes would have one ID, and vote twice.
         (Some(_), _) if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::CopiedData),
-        (Some(ObservedCluster::HasLeader(lives)), _) if lives.own_status == MemberListStatus::NotListed => {
+        (Some(ObservedCluster::HasLeader(live_cluster)), _)
+            if live_cluster.own_status == MemberListStatus::NotListed =>
+        {
             Step::MoveDataAside
         }
         (Some(_), Some(last_minor)) => Step::Refuse(MemberRefusal::DataVersionIncompatible {
             desired_minor,
             last_minor,
         }),
-        (Some(ObservedCluster::HasLeader(lives)), None) if lives.listed_peer_urls == ListedPeerUrls::OnlyOld => {
+        (Some(ObservedCluster::HasLeader(live_cluster)), None)
+            if live_cluster.listed_peer_urls == ListedPeerUrls::OnlyOld =>
+        {
             Step::Perform(Operation::AddPeerUrl)
         }
         // The others know only its old peer URL, and changing that needs a quorum.
@@ -346,17 +358,18 @@ fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, d
         }
         (Some(_), None)
             if memory.has_unreadable_log_entries == Some(true)
-                || way_back == Some(DowngradePath::StartCurrentVersionFirst) =>
+                || downgrade_path == Some(DowngradePath::StartCurrentVersionFirst) =>
         {
             Step::InstallAndStart(StartMode::WithOldFiles)
         }
-        // One that is listed as never started may have been cut off before it said its name: the data is its own.
+        // A member that is listed as never started may have been interrupted before it published its name: the data is
+        // its own.
         (Some(_), None) => Step::InstallAndStart(StartMode::ResumeWithData),
     }
 }
 
-/// Whether a stopped member with data may start while another call has the turn. Starting does not change the member list, and the other call may be
-/// waiting for this member's vote.
+/// Whether a stopped member with data may start while another call has the turn. Starting does not change the member
+/// list, and the other call may be waiting for this member's vote.
 pub fn may_start_without_turn(
     observed: &ObservedMember,
     memory: &RunMemory,
@@ -376,8 +389,8 @@ pub fn may_start_without_turn(
         )
 }
 
-/// A running member is restarted when a quorum stays healthy without it, the leader as the last one and only when it leads
-/// no more.
+/// The next step of a running member that needs a restart. It restarts only if a quorum stays healthy without it. The
+/// leader restarts last, after it has handed over the leadership.
 fn next_restart_step(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
     if let Some((port, process)) = &observed.port_in_use {
         return Step::Refuse(MemberRefusal::PortInUse(*port, process.clone()));
@@ -429,7 +442,7 @@ pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember
             return Some(Step::Refuse(MemberRefusal::StartedWithOldSettings));
         }
         Some(ObservedCluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
-        Some(ObservedCluster::HasLeader(lives)) => lives,
+        Some(ObservedCluster::HasLeader(live_cluster)) => live_cluster,
     };
     if let Some(other_minor) = minor_version_range
         .and_then(|minor_version_range| incompatible_minor_version(desired.minor_version, minor_version_range))
@@ -488,15 +501,17 @@ fn restart_mode(memory: &RunMemory) -> StartMode {
     }
 }
 
-/// How often it is tried to move the leadership away. A leader that is restarted all the same costs an election and nothing more.
+/// How many attempts are made to move the leadership away before a restart. Restarting the leader anyway costs only an
+/// election.
 const MAX_LEADER_MOVES: u8 = 3;
 
-/// The minor version among the others that is more than one away from this one.
+/// The oldest or newest minor version among the other members, if it is more than one away from `minor`.
 fn incompatible_minor_version(minor: u64, (oldest, newest): (u64, u64)) -> Option<u64> {
     [oldest, newest].into_iter().find(|other| other.abs_diff(minor) > 1)
 }
 
-/// A member without data and without a founding permit joins the cluster, if there is one. `add` is the step that adds it to the member list.
+/// The next step of a member that has neither data nor a bootstrap permit, and so has to join an existing cluster.
+/// `add` is the step that adds it to the member list.
 pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add: Step<O>) -> Step<O> {
     let ClusterWithLeader {
         own_status,
@@ -512,9 +527,10 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
     } = match memory.cluster {
         None => return Step::ObserveCluster,
         Some(ObservedCluster::NoQuorum) => return Step::Refuse(MemberRefusal::NoClusterToJoin),
-        Some(ObservedCluster::HasLeader(lives)) => lives,
+        Some(ObservedCluster::HasLeader(live_cluster)) => live_cluster,
     };
-    // etcd refuses who is older than all; and one who is newer than all may be sent log entries that it can't read.
+    // etcd refuses a member that is older than all others, and one that is newer than all may be sent log entries that
+    // it can't read.
     let other_minor = minor_version_range.and_then(|(oldest, newest)| match desired.minor_version {
         desired_minor if desired_minor < oldest => Some(oldest),
         desired_minor if desired_minor > newest => Some(newest),
@@ -555,8 +571,8 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
         }
         // A member that lost its data must not come back under its old ID: it may have voted.
         MemberListStatus::Learner => Step::RemoveOldMember,
-        // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its `embed/config.go`). It never ran, so it is
-        // added again.
+        // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its
+        // `embed/config.go`). It never ran, so it is added again.
         MemberListStatus::Unstarted | MemberListStatus::Voter if healthy_other_voters < quorum(other_voters) => {
             Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
                 other_voters,

@@ -1,4 +1,5 @@
-//! The member list that a quorum confirms, with what the members themselves say. All decisions about members rest on it.
+//! The member list that a quorum confirms, combined with what each member reports. All decisions about members are
+//! based on it.
 
 use std::collections::BTreeSet;
 
@@ -8,23 +9,23 @@ use super::member::{ClusterWithLeader, ListedPeerUrls, MemberListStatus, OtherLe
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberListEntry {
     pub id: u64,
-    /// Its server: as the state knows it, or else as its peer URL names it in the cluster's own domain.
+    /// The member's server: from the state, or else from its peer URL if that is in the cluster's own domain.
     pub server: Option<String>,
-    /// Whether the state has that server.
+    /// Whether the Terraform state has the member's server.
     pub server_is_in_state: bool,
-    /// Whether it is listed at a peer URL that the other servers have no address for, as after a start by hand.
+    /// Whether the member is listed at a peer URL that the other servers have no address for, as after a manual start.
     pub has_foreign_peer_url: bool,
     pub is_voter: bool,
-    /// Whether it has said its name to the others.
+    /// Whether the member has started at least once, and so has published its name to the cluster.
     pub has_started: bool,
-    /// Whether it answers, and follows the leader.
+    /// Whether the member responds, and follows the leader.
     pub is_healthy: bool,
-    /// The minor version that it says it runs: 5 for etcd 3.5.
+    /// The minor version that the member reports: 5 for etcd 3.5.
     pub minor_version: Option<u64>,
 }
 
 impl MemberListEntry {
-    /// Whether it never started, and the cluster does not have its server any more.
+    /// Whether the member never started, and its server is no longer part of the cluster.
     pub fn is_abandoned(&self) -> bool {
         self.server.is_some() && !self.server_is_in_state && !self.has_started
     }
@@ -33,7 +34,7 @@ impl MemberListEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
     pub entries: Vec<MemberListEntry>,
-    /// The ID of the member that asks, if it is listed.
+    /// The ID of the member that is being changed, if it is listed.
     pub own_id: Option<u64>,
     pub leader_id: Option<u64>,
 }
@@ -64,19 +65,20 @@ impl MemberList {
         self.own_id.is_some() && self.own_id == self.leader_id
     }
 
-    /// A founder that never started, and whose server the cluster does not have any more.
+    /// An initial member that never started, and whose server is no longer part of the cluster.
     pub fn abandoned_voter(&self) -> Option<&MemberListEntry> {
         self.entries.iter().find(|one| one.is_voter && one.is_abandoned())
     }
 
-    /// A learner of another server. It keeps the next one from being added, and an earlier run that was cut off has left it: the holder
-    /// of the lock is the only one that changes members now.
+    /// Another server's learner, which keeps the next learner from being added. An interrupted run must have left it,
+    /// since only the holder of the lock changes members.
     pub fn other_learner(&self) -> Option<&MemberListEntry> {
         self.other_entries()
             .find(|one| !one.is_voter && (one.server_is_in_state || one.is_abandoned()))
     }
 
-    /// The member that a run removes because it never voted: a founder that was given up, or else another server's learner.
+    /// The member that a run removes because it never voted: an abandoned initial member, or else another server's
+    /// learner.
     pub fn leftover_member_to_remove(&self) -> Option<&MemberListEntry> {
         self.abandoned_voter().or_else(|| self.other_learner())
     }
@@ -95,7 +97,7 @@ impl MemberList {
         unhealthy.filter_map(|one| one.server.clone()).collect()
     }
 
-    /// The oldest and the newest minor version among the other members that answer.
+    /// The oldest and the newest minor version among the other members that respond.
     pub fn minor_version_range(&self) -> Option<(u64, u64)> {
         let minors = || {
             self.other_entries()
@@ -105,8 +107,9 @@ impl MemberList {
         Some((minors().min()?, minors().max()?))
     }
 
-    /// The facts for the next step of the member that asks. `peer_url`: the one that the list has of it. `data`: the ID in its data, if that was read.
-    /// A restored backup can bring back the data of a removed member, while the list has the member that replaced it.
+    /// Summarizes the list for the next step of the member that is being changed. `data` is the member ID in its data,
+    /// if that was read: a restored backup can bring back the data of a removed member, while the list has the member
+    /// that replaced it.
     pub fn to_cluster_with_leader(&self, listed_peer_urls: ListedPeerUrls, data: Option<u64>) -> ClusterWithLeader {
         let others = || self.other_entries().filter(|one| one.is_voter);
         let removed = data.is_some_and(|id| !self.contains_id(id));
@@ -137,7 +140,7 @@ impl MemberList {
         }
     }
 
-    /// The members in the form that the decision on leaving takes.
+    /// The members, in the form that the decision on a member's removal takes.
     pub fn listed_members(&self) -> Vec<ListedMember> {
         let peer = |one: &MemberListEntry| ListedMember {
             name: one.server.clone().unwrap_or_else(|| format!("{:x}", one.id)),
@@ -174,9 +177,13 @@ mod tests {
             leader_id: Some(1),
         };
         list.entries[2].minor_version = Some(6);
-        let lives = list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, Some(1));
+        let live_cluster = list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, Some(1));
         assert_eq!(
-            (lives.own_status, lives.other_voters, lives.healthy_other_voters),
+            (
+                live_cluster.own_status,
+                live_cluster.other_voters,
+                live_cluster.healthy_other_voters
+            ),
             (MemberListStatus::Voter, 2, 2)
         );
         assert_eq!(
@@ -184,8 +191,10 @@ mod tests {
                 .own_status,
             MemberListStatus::NotListed
         );
-        assert!(lives.this_member_leads && !lives.has_abandoned_voter && lives.other_learner.is_none());
-        assert_eq!(lives.minor_version_range, Some((5, 6)));
+        assert!(
+            live_cluster.this_member_leads && !live_cluster.has_abandoned_voter && live_cluster.other_learner.is_none()
+        );
+        assert_eq!(live_cluster.minor_version_range, Some((5, 6)));
         list.entries[2].is_healthy = false;
         assert_eq!(
             list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None)
@@ -194,7 +203,7 @@ mod tests {
         );
         // The state does not know the server of the last one, and its peer URL names none.
         assert_eq!(list.listed_members()[2].name, "3");
-        assert!(!lives.no_peer_url_names_a_server);
+        assert!(!live_cluster.no_peer_url_names_a_server);
         list.entries[1].server = None;
         assert!(
             list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None)

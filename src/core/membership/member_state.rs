@@ -1,5 +1,5 @@
-//! A member's standing: whether it takes part in its cluster, and why not. Recoveries, deletes, plans that replace machines, and the warnings of
-//! a plan all judge by it.
+//! A member's state: whether it takes part in its cluster, and why not. Recoveries, deletes, plans that replace
+//! machines, and the warnings of a plan all rely on it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,14 +8,14 @@ use super::damage::DataDamage;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// It runs, and knows a leader.
+    /// The member runs, and knows a leader.
     Serving,
-    /// It runs, and knows no leader or does not answer.
+    /// The member runs, but knows no leader or does not respond.
     RunningWithoutLeader,
     Stopped,
     CannotStart(StartFailure),
     NoData,
-    /// Its server has this token of another cluster with the same name.
+    /// The member's server has this token, of another cluster with the same name.
     OtherCluster(String),
     Unreachable,
 }
@@ -25,30 +25,31 @@ pub enum MemberState {
 pub enum StartFailure {
     DataDamaged(DataDamage),
     DiskFull,
-    /// Nothing is mounted at this mount point, which is for its data.
+    /// Nothing is mounted at this mount point, which is for the member's data.
     DataDiskUnmounted(String),
-    /// By this signal.
+    /// The member's process was killed by the signal with this number.
     KilledBySignal(u8),
-    /// The clock of its server makes it reject certificates.
+    /// The server's clock is so far off that the member rejects certificates.
     ClockSkew,
-    /// Only its log can say more.
+    /// The member exits for a reason that only its log shows.
     ExitsForUnknownReason,
 }
 
-/// What a reached server shows of its member.
+/// What a reachable server shows of its member: token, data, process and leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberObservation {
-    /// The token that is written down on the server.
+    /// The cluster token that is stored on the server.
     pub cluster_token: Option<String>,
     pub has_data: bool,
     pub is_running: bool,
     pub has_leader: bool,
-    /// Why its last start failed, if it did.
+    /// Why the member's last start failed, if it did.
     pub start_failure: Option<StartFailure>,
 }
 
 impl MemberObservation {
-    /// `tokens` are those of the cluster. A server without a token is no other cluster's: a power cut can empty that file.
+    /// Classifies the member. `tokens` are those of its cluster. A server without a token does not count as another
+    /// cluster's, since a power failure can empty that file.
     pub fn member_state(&self, tokens: &[&str]) -> MemberState {
         match (&self.cluster_token, &self.start_failure) {
             (Some(token), _) if !tokens.contains(&token.as_str()) => MemberState::OtherCluster(token.clone()),
@@ -67,12 +68,12 @@ impl MemberState {
         matches!(self, Self::Serving | Self::RunningWithoutLeader)
     }
 
-    /// Whether its last start failed on damaged files. No repair of the server brings such a member back.
+    /// Whether the member's last start failed on damaged files. No repair of the server brings such a member back.
     pub fn has_damaged_files(&self) -> bool {
         *self == Self::CannotStart(StartFailure::DataDamaged(DataDamage::CorruptFiles))
     }
 
-    /// Whether its server is known to have data with which it votes, at once or after a repair.
+    /// Whether the server is known to have data with which its member can vote, at once or after a repair.
     pub fn has_data_to_vote_with(&self) -> bool {
         match self {
             Self::Serving | Self::RunningWithoutLeader | Self::Stopped => true,
@@ -85,29 +86,31 @@ impl MemberState {
     }
 }
 
-/// The servers that a delete has to leave alone. Its state may be from before a recovery, which gave them another token and kept the CAs.
+/// The servers that have another cluster's token, which a delete must leave alone. The delete's state may be from
+/// before a recovery, which gave them another token and kept the CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OtherClusterServers {
     pub servers: Vec<String>,
-    /// Whether no server that was reached has a member of the state's cluster. Then there is nothing left to delete from.
+    /// Whether no reachable server has a member of the state's cluster. Then there is nothing left to delete from.
     pub no_own_member_is_left: bool,
 }
 
 impl OtherClusterServers {
-    pub fn from_member_states(standings: &BTreeMap<String, MemberState>) -> Self {
-        let others = standings
+    pub fn from_member_states(member_states: &BTreeMap<String, MemberState>) -> Self {
+        let others = member_states
             .iter()
-            .filter(|(_, standing)| matches!(standing, MemberState::OtherCluster(_)));
+            .filter(|(_, member_state)| matches!(member_state, MemberState::OtherCluster(_)));
         let servers: Vec<String> = others.map(|(name, _)| name.clone()).collect();
-        let is_own = |standing: &MemberState| standing.has_data_to_vote_with() || standing.has_damaged_files();
+        let is_own =
+            |member_state: &MemberState| member_state.has_data_to_vote_with() || member_state.has_damaged_files();
         Self {
-            no_own_member_is_left: !servers.is_empty() && !standings.values().any(is_own),
+            no_own_member_is_left: !servers.is_empty() && !member_states.values().any(is_own),
             servers,
         }
     }
 }
 
-/// As a whole sentence.
+/// Formats the cause of the failed start as a whole sentence.
 impl fmt::Display for StartFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -133,13 +136,13 @@ mod tests {
         has_data: bool,
         start_failure: Option<StartFailure>,
     ) -> MemberState {
-        let sight = MemberObservation {
+        let member_observation = MemberObservation {
             cluster_token: token.map(str::to_owned),
             has_data,
             start_failure,
             ..MemberObservation::default()
         };
-        sight.member_state(&["t"])
+        member_observation.member_state(&["t"])
     }
 
     #[test]

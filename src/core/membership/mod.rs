@@ -1,34 +1,34 @@
-//! PURE. Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every decision through
-//! thousands of clusters.
+//! Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every
+//! decision through thousands of clusters.
 //!
 //! * [`consistency`]: whether the members hold the same data.
-//! * [`outdated_state`]: whether a state is older than its cluster.
+//! * [`outdated_state`]: whether a Terraform state is older than its cluster.
 //! * [`ordering`]: the order of joins and restarts in one apply.
 //! * [`damage`]: damage to one member's data.
-//! * [`bootstrap`]: whether a cluster may be founded, decided once for all its servers.
+//! * [`bootstrap`]: whether a cluster may be bootstrapped, decided once for all its servers.
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
-//! * [`object_id`]: which of several objects of Terraform's a thing belongs to.
+//! * [`object_id`]: which of several Terraform objects owns a member, user or service.
 //! * [`intent`]: what a run will do with a cluster.
 //! * [`joining`]: what stops a join, and is known before an old member leaves.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
 //! * [`leadership`]: which member should lead.
 //! * [`leaving`]: how a member leaves.
 //! * [`health`]: the health of a whole cluster.
-//! * [`sockets`]: by which address a peer is seen to come.
+//! * [`sockets`]: the source address of a peer's connections.
 //! * [`pairs`]: which directed pairs of members are connected.
-//! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
+//! * [`recovery`]: whether a cluster that lost its quorum may recover from one member's data.
 //! * [`consent`]: the sentence that allows a recovery.
-//! * [`rebootstrap`]: whether a plan makes a cluster in a founded one's place.
+//! * [`rebootstrap`]: whether a plan creates a cluster in place of a bootstrapped one.
 //! * [`member_state`]: whether a member takes part in its cluster, and why not.
 //! * [`voters`]: who votes in a cluster without a leader.
-//! * [`remedy`]: the ways out of refusals.
+//! * [`remedy`]: the advice that resolves refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`maintenance`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
 //! * [`rerouting`]: whether running members may be sent to other addresses of their peers.
-//! * [`server_location`]: which machine answers for which server.
-//! * [`server_removal`]: whether a server may leave the map of servers.
+//! * [`server_location`]: whether each server's addresses lead to the right machine.
+//! * [`server_removal`]: whether a server may be removed from `servers`.
 
 pub mod bootstrap;
 pub mod bootstrap_phase;
@@ -73,20 +73,20 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The voters of a cluster, as far as they were seen.
+/// The counts of a cluster's voters, as far as they could be observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedVoters {
     pub total: usize,
-    /// How many are known to take part.
+    /// How many voters are known to be healthy.
     pub healthy: usize,
-    /// How many have servers that were not reached.
+    /// How many voters are on unreachable servers.
     pub unreachable: usize,
-    /// Whether a member that answered knows a leader; `None` if none was asked for it.
+    /// Whether a responding member knows a leader; `None` if no member was queried for that.
     pub has_leader: Option<bool>,
 }
 
 impl ObservedVoters {
-    /// Whether they have a quorum; `None` if those that were not reached may hold one, or complete it.
+    /// Whether the voters have a quorum; `None` if the unreachable voters may form one, or complete it.
     pub fn have_quorum(&self) -> Option<bool> {
         let needed = quorum(self.total);
         if self.healthy >= needed {
@@ -100,8 +100,8 @@ impl ObservedVoters {
     }
 }
 
-/// Whether a voter may pause: the healthy others must be a quorum. With one or two voters, every pause interrupts the quorum. Then all must be
-/// healthy before it.
+/// Whether one voter may stop serving for a while, as in a restart: the other healthy voters must be a quorum. With one
+/// or two voters, every pause interrupts the quorum, so all must be healthy before it.
 pub fn voter_may_pause(voters: usize, others_healthy: usize) -> bool {
     others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
 }
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn unreachable_servers_do_not_prove_quorum_loss() {
-        let seen = |healthy, unreachable, has_leader| {
+        let observation = |healthy, unreachable, has_leader| {
             let total = 3;
             let voters = ObservedVoters {
                 total,
@@ -128,10 +128,14 @@ mod tests {
             };
             voters.have_quorum()
         };
-        assert_eq!(seen(1, 1, Some(true)), Some(true), "its leader has a quorum");
-        assert_eq!(seen(0, 2, Some(false)), Some(false), "there is none for it");
-        assert_eq!(seen(1, 0, Some(true)), Some(false), "it has not stepped down yet");
-        assert_eq!([seen(2, 1, None), seen(1, 1, None)], [Some(true), None]);
-        assert_eq!([seen(0, 2, None), seen(0, 1, None)], [None, Some(false)]);
+        assert_eq!(observation(1, 1, Some(true)), Some(true), "its leader has a quorum");
+        assert_eq!(observation(0, 2, Some(false)), Some(false), "there is none for it");
+        assert_eq!(
+            observation(1, 0, Some(true)),
+            Some(false),
+            "it has not stepped down yet"
+        );
+        assert_eq!([observation(2, 1, None), observation(1, 1, None)], [Some(true), None]);
+        assert_eq!([observation(0, 2, None), observation(0, 1, None)], [None, Some(false)]);
     }
 }

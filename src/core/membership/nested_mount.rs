@@ -1,6 +1,6 @@
 //! A disk that is mounted inside a member's data, such as one for the write-ahead log. That data is never renamed.
 
-/// The reason and the way out, for every refusal that meets such a mount point.
+/// The explanation and advice for every refusal that is caused by a mount point inside a member's data.
 pub fn advice(point: &str) -> String {
     format!(
         "a file system is mounted at {point}, inside the member's data. Moving the data aside would take the mount along, and the next boot would \

@@ -1,17 +1,18 @@
-//! Which of several objects of Terraform's a thing in the world belongs to.
+//! Decides which of several Terraform objects owns a member, user or service.
 //!
-//! With `create_before_destroy` Terraform creates an object, and then deletes the one before it. Both are the same member, user or service, and
-//! the protocol does not say that a delete is of a superseded object. So every create has an identity of its own, the thing in the world has
-//! that of the newest one, and a delete with another one takes nothing away.
+//! With `create_before_destroy`, Terraform creates an object and then deletes the previous one. Both represent the same
+//! member, user or service, and the protocol does not mark a delete as that of a superseded object. So every create
+//! gets its own ID, the member, user or service records the ID of the newest object, and a delete with another ID
+//! removes nothing.
 
 use std::fmt;
 
-/// The identity of one object.
+/// The ID of one Terraform resource instance object. Each create gets a new one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TerraformObjectId(String);
 
 impl TerraformObjectId {
-    /// One as it was written down; none where the text is not one word.
+    /// Parses a stored ID; `None` unless the trimmed text is 1 to 64 ASCII letters and digits.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let is_valid = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric());
@@ -25,12 +26,13 @@ impl fmt::Display for TerraformObjectId {
     }
 }
 
-/// Whether the thing belongs to a newer object than `own`. Objects of older versions have no identity, and neither has what they made.
+/// Whether the recorded owner of a member, user or service is a newer Terraform object than `own`. Objects of older
+/// provider versions have no ID, and recorded none.
 pub fn is_superseded_by_newer_object(
     own: Option<&TerraformObjectId>,
-    of_the_thing: Option<&TerraformObjectId>,
+    recorded_owner: Option<&TerraformObjectId>,
 ) -> bool {
-    of_the_thing.is_some() && of_the_thing != own
+    recorded_owner.is_some() && recorded_owner != own
 }
 
 #[cfg(test)]

@@ -7,17 +7,18 @@ use std::collections::BTreeSet;
 /// The fewest voters of which one can restart while the others are a quorum.
 const MIN_VOTERS_FOR_SAFE_RESTART: usize = 3;
 
-/// The numbers of a cluster's servers.
+/// The number of a cluster's servers, before and after the apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSize {
-    /// By the member's prior state.
+    /// The number of servers in the member's prior state.
     pub prior_servers: usize,
     pub planned_servers: usize,
 }
 
 impl ClusterSize {
-    /// Whether a restart has to wait for a join. `join_needs_restart`: new members can't join before this restart. A cluster that was small all along
-    /// then restarts as small clusters do.
+    /// Whether a restart has to wait until new members have joined, because it would interrupt the quorum of one or two
+    /// voters. `join_needs_restart`: new members can't join before this restart. A cluster that was small all along
+    /// then restarts without waiting.
     pub fn restart_must_wait_for_join(self, voters: usize, join_needs_restart: bool) -> bool {
         voters < MIN_VOTERS_FOR_SAFE_RESTART
             && self.planned_servers >= MIN_VOTERS_FOR_SAFE_RESTART
@@ -25,14 +26,16 @@ impl ClusterSize {
     }
 }
 
-/// Whether a change of servers leaves too few voters for restarts that its joins need. Terraform removes members before it creates any.
+/// Whether a change of servers keeps too few voters for a safe restart, which is a deadlock if its joins need restarts
+/// first. Terraform removes members before it creates any.
 pub fn joins_and_restarts_deadlock(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
     before.len() >= MIN_VOTERS_FOR_SAFE_RESTART
         && planned.len() >= MIN_VOTERS_FOR_SAFE_RESTART
         && before.intersection(planned).count() < MIN_VOTERS_FOR_SAFE_RESTART
 }
 
-/// How many servers stay, if a plan adds servers while fewer than a quorum of the old ones stay. A plan that keeps none is refused.
+/// How many servers stay, if a plan adds servers while fewer than a quorum of the old ones stay. A plan that keeps none
+/// is refused.
 pub fn staying_count_if_below_quorum(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
     let staying = before.intersection(planned).count();
     (planned.len() > staying && (1..super::quorum(before.len())).contains(&staying)).then_some(staying)

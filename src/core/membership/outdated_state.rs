@@ -1,6 +1,7 @@
-//! Whether a state is older than its cluster, as after a backup of the state was restored.
+//! Detects a Terraform state that is older than its cluster, as after a backup of the state was restored.
 //!
-//! A killed apply also leaves the servers ahead of the state, and has to converge. So only facts count that no such apply leaves.
+//! A killed apply also leaves the servers ahead of the state, and has to converge. So only facts count that no such
+//! apply leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +11,12 @@ use super::member_list::MemberList;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerTokenAndCas {
     pub token: Option<String>,
-    /// The CAs for peers and those for clients. Each set is empty if its file is missing or unreadable, or all in it have expired.
+    /// The CAs that the server trusts for peers, and those for clients. A set is empty if its file is missing or
+    /// unreadable, or all CAs in it have expired.
     pub trusted_cas: [BTreeSet<String>; 2],
 }
 
-/// The tokens and CAs of state and configuration.
+/// The cluster tokens and CAs that the state and the configuration have.
 #[derive(Clone, Debug, Default)]
 pub struct KnownTokensAndCas {
     pub tokens: BTreeSet<String>,
@@ -23,13 +25,14 @@ pub struct KnownTokensAndCas {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutdatedStateEvidence {
-    /// These servers share a token that is not known.
+    /// These servers share a cluster token that neither the state nor the configuration has.
     UnknownToken(Vec<String>),
-    /// These servers trust only CAs that are not known.
+    /// These servers trust only CAs that neither the state nor the configuration has.
     UnknownCas(Vec<String>),
 }
 
-/// `servers` has those that were reached. One server that agrees with the state makes the others' differences drift.
+/// Finds evidence on the reachable `servers` that the state is older than the cluster. If one server agrees with the
+/// state, the differences of the others count as drift instead.
 pub fn find_outdated_state_evidence(
     known: &KnownTokensAndCas,
     servers: &BTreeMap<String, ServerTokenAndCas>,
@@ -54,7 +57,8 @@ pub fn find_outdated_state_evidence(
     })
 }
 
-/// Whether the name of a server that neither state nor configuration has stays in the hosts files. Without a member list it may be a voter's.
+/// Whether the hosts files keep the entry of a server that is in neither the state nor the configuration. The entry
+/// stays if the member list has a started voter on that server, or if there is no list to show that it has none.
 pub fn keeps_hosts_file_entry(server: &str, list: Option<&MemberList>) -> bool {
     list.is_none_or(|list| {
         list.entries
@@ -67,7 +71,8 @@ pub fn keeps_hosts_file_entry(server: &str, list: Option<&MemberList>) -> bool {
 mod tests {
     use super::*;
 
-    /// Each server as its token and its CAs, a letter each, or `-` for none.
+    /// The kind of evidence that these servers give. Each is written as a letter for its token and one for each CA, or
+    /// `-` for none.
     fn evidence_kind(servers: &str) -> Option<&'static str> {
         let set = |letters: &str| {
             letters
@@ -95,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_state_is_not_outdated_if_one_server_agrees_with_it() {
-        for (servers, wanted) in [
+        for (servers, desired) in [
             ("tA tA tA", None),
             ("tAB tAB tB", None),
             ("tA tB tB", None),
@@ -106,7 +111,7 @@ mod tests {
             ("tB tB -", Some("CAs")),
             ("uA uA -", Some("token")),
         ] {
-            assert_eq!(evidence_kind(servers), wanted, "{servers}");
+            assert_eq!(evidence_kind(servers), desired, "{servers}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Which directed pairs of members are connected. A cluster can look healthy while one direction is dead, so
-//! every member is asked about every other.
+//! every member is queried about every other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +15,14 @@ pub fn connected_peers_by_name(
     active.iter().map(|(from, ids)| (from.clone(), named(ids))).collect()
 }
 
-/// The directed pairs (from, to) that are not connected, of those among `members`. A member that could not be asked (not in `seen`) counts as
-/// reaching no peer.
-pub fn disconnected_pairs(members: &[String], seen: &BTreeMap<String, ConnectedPeers>) -> Vec<(String, String)> {
+/// The directed pairs (from, to) among `members` that are not connected. A member that could not be queried, and so has
+/// no entry in the map, counts as reaching no peer.
+pub fn disconnected_pairs(members: &[String], observation: &BTreeMap<String, ConnectedPeers>) -> Vec<(String, String)> {
     let no_peers = ConnectedPeers::new();
     members
         .iter()
         .flat_map(|from| {
-            let reached = seen.get(from).unwrap_or(&no_peers);
+            let reached = observation.get(from).unwrap_or(&no_peers);
             members
                 .iter()
                 .filter(move |to| *to != from && !reached.contains(*to))
@@ -31,11 +31,12 @@ pub fn disconnected_pairs(members: &[String], seen: &BTreeMap<String, ConnectedP
         .collect()
 }
 
-/// Whether a member is listed by its name at another port, and so is still to be moved. If its name has another address too, as behind a link,
-/// a peer that restarts can't dial it until then. Its own change verifies those pairs.
-pub fn is_listed_at_old_port(listed: &[String], wanted: &str) -> bool {
+/// Whether a member is listed under its name but at another port than the desired one, so that its port change is still
+/// pending. If its name has a new address too, as behind a link, a peer that restarts can't dial it until then. The
+/// member's own change verifies those pairs.
+pub fn is_listed_at_old_port(listed: &[String], desired: &str) -> bool {
     let name = |url: &str| url.rsplit_once(':').map(|(name, _)| name.to_owned());
-    listed.iter().all(|url| url != wanted) && listed.iter().any(|url| name(url) == name(wanted))
+    listed.iter().all(|url| url != desired) && listed.iter().any(|url| name(url) == name(desired))
 }
 
 #[cfg(test)]
@@ -64,12 +65,12 @@ mod tests {
     #[test]
     fn a_pair_that_is_disconnected_in_one_direction_is_reported() {
         let members = ["a1", "b1"].map(str::to_owned).to_vec();
-        let seen = BTreeMap::from([
+        let observation = BTreeMap::from([
             ("a1".to_owned(), ConnectedPeers::from(["b1".to_owned()])),
             ("b1".to_owned(), ConnectedPeers::new()),
         ]);
         assert_eq!(
-            disconnected_pairs(&members, &seen),
+            disconnected_pairs(&members, &observation),
             [("b1".to_owned(), "a1".to_owned())]
         );
     }

@@ -1,4 +1,5 @@
-//! The checks of servers that are to form a cluster or to join one. Each check has a file, and a place in [`CHECKS`].
+//! The preflight checks of servers that are to form a cluster or to join one. Each check has a file, and an entry in
+//! [`CHECKS`].
 
 mod clock;
 mod disk;
@@ -23,7 +24,8 @@ pub use ports::CHECK as PORTS;
 pub use round_trips::{CHECK as ROUND_TRIPS, packet_loss_percent};
 pub use table::table;
 
-/// All checks. The list gives the switches of the attribute `preflight`, the scripts that servers run, and the verdict.
+/// All preflight checks. This list determines the switches of the attribute `preflight`, the scripts that servers run,
+/// and the report.
 pub const CHECKS: &[PreflightCheck] = &[
     peer_ports::CHECK,
     ports::CHECK,
@@ -35,48 +37,51 @@ pub const CHECKS: &[PreflightCheck] = &[
 ];
 
 pub struct PreflightCheck {
-    /// The name of its switch.
+    /// The name of the check's switch in the attribute `preflight`.
     pub name: &'static str,
-    /// The text of its switch in the schema.
+    /// The description of the check's switch in the schema.
     pub description: &'static str,
-    /// `None` if the observation of the servers, or the probe in [`network`], already has the facts.
+    /// The script that collects the check's input; `None` if the observation of the servers, or the probe in
+    /// [`network`], already collects it.
     pub probe: Option<Probe>,
     evaluator: Evaluator,
 }
 
-/// A script for each new server. It runs in the background of the server's observation, so it costs no round trip.
+/// A script that collects a check's input on each new server. It runs in the background of the server's observation, so
+/// it costs no round trip.
 pub struct Probe {
-    /// It may use `host/privilege.sh`, `host/places.sh`, and the data directory in `$disk_of`.
+    /// The probe's shell code. It may use `host/privilege.sh`, `host/places.sh`, and the data directory in `$disk_of`.
     pub script: &'static str,
-    /// The function of the script that the server calls.
+    /// The name of the shell function in `script` that the server calls.
     pub shell_function: &'static str,
-    /// Reads the script's answers. There are none if it did not run.
+    /// Parses the script's output into the server's results. The output is empty if the script did not run.
     pub parse: fn(&dyn ProbeOutput, &mut ServerMeasurements),
 }
 
-/// The shell function `is_free`. Probes and the listener run only on a server that has nothing of a member.
+/// Defines the shell function `is_free`, which tests that a server has nothing of a member. Probes and the listener run
+/// only on such a server.
 pub const IS_FREE_SCRIPT: &str = include_str!("preflight/is_free.sh");
 
-/// The facts that the probes of the checks found on a server.
-pub fn parse_probe_results(answers: &dyn ProbeOutput) -> ServerMeasurements {
+/// Parses what the probes of all checks found on one server.
+pub fn parse_probe_results(output: &dyn ProbeOutput) -> ServerMeasurements {
     let mut server = ServerMeasurements::default();
     for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
-        (probe.parse)(answers, &mut server);
+        (probe.parse)(output, &mut server);
     }
     server
 }
 
-/// The output of a script. It also lends the rules of other rooms, which this one may not use.
+/// The output of a preflight script. The trait also supplies parsers from other layers, which `core` may not import.
 pub trait ProbeOutput {
-    /// The value of a `tell`.
+    /// The single value that the script reported under `key`, with the shell function `tell`.
     fn value(&self, key: &str) -> Option<&str>;
-    /// The values of a `tell_each` or `tell_lines`.
+    /// All values that the script reported under `key`, with the shell function `tell_each` or `tell_lines`.
     fn values(&self, key: &str) -> Vec<&str>;
-    /// Converts seconds of an answer to milliseconds, if the number makes sense.
+    /// Parses a duration in seconds and returns it in milliseconds; `None` if the number is implausible.
     fn parse_seconds_as_ms(&self, text: &str) -> Option<f64>;
-    /// Reads milliseconds of an answer, if the number makes sense.
+    /// Parses a duration in milliseconds; `None` if the number is implausible.
     fn parse_milliseconds(&self, text: &str) -> Option<f64>;
-    /// Reads the exit code and the message of a shell that tried to connect.
+    /// Parses the exit code and the message of a shell that tried to connect.
     fn parse_connect_attempt(&self, exit: &str) -> Option<network::ConnectAttempt>;
 }
 
@@ -86,48 +91,50 @@ enum Evaluator {
     WholeCluster(fn(&PreflightMeasurements, &mut PreflightReport)),
 }
 
-/// The results of the checks that ran.
+/// Everything that the preflight measured, which the checks evaluate.
 #[derive(Clone, Debug, Default)]
 pub struct PreflightMeasurements {
-    /// By the names of the servers.
+    /// The measurements of each server, by its name.
     pub servers: BTreeMap<String, ServerMeasurements>,
-    /// The directed pairs that were dialled.
+    /// The directed pairs that were dialed.
     pub pairs: Vec<DialedPair>,
-    /// Of the servers that others did not reach.
+    /// The firewalls that were detected on the servers that others could not reach, by server name.
     pub firewalls: BTreeMap<String, Firewall>,
-    /// The names of the checks that the user does not want.
+    /// The names of the checks that the user has switched off.
     pub disabled_checks: BTreeSet<&'static str>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ServerMeasurements {
     pub network: String,
-    /// Whether it is to get its member yet.
+    /// Whether the server has no member yet, and is about to get one.
     pub is_new: bool,
-    /// Its clock minus ours in ms, and how much of that may be wrong.
+    /// The server's clock minus that of the machine that runs Terraform, and the uncertainty of this offset, both in
+    /// ms.
     pub clock_offset_ms: Option<(i64, i64)>,
-    /// The ports that its member needs and another process has.
+    /// The ports that the member needs and another process uses, each with that process.
     pub ports_in_use: Vec<(u16, String)>,
-    /// The disk of its data.
+    /// The measurements of the disk that has the data directory.
     pub disk: Option<DiskMeasurements>,
-    /// A folder that the member's user can't enter, with its owner and mode.
+    /// A directory that the member's system user can't enter, with its owner and mode.
     pub inaccessible_dir: Option<String>,
 }
 
-/// One server dialled another one's peer port.
+/// The test of a connection from one server to another server's peer port.
 #[derive(Clone, Debug)]
 pub struct DialedPair {
     pub from: String,
-    /// The server that it connected to.
+    /// The server that `from` dialed.
     pub to: String,
-    /// Where: address or name, and port.
+    /// The endpoint that was dialed: an address or DNS name, with the port.
     pub address: String,
     pub port: u16,
-    /// Whether the address is a private one, and the servers' public addresses differ. They may be at two sites then.
+    /// Whether a private address was dialed although the two servers' public addresses differ, so that they may be at
+    /// different sites.
     pub may_be_at_different_sites: bool,
-    /// Whether that is the near end of a link.
+    /// Whether the dialed address is the local end of an SSH link.
     pub uses_ssh_link: bool,
-    /// The addresses that it may come from, the likeliest first.
+    /// The source addresses that the connection may have, the likeliest first.
     pub expected_sources: Vec<IpAddr>,
     pub outcome: DialOutcome,
 }
@@ -135,34 +142,34 @@ pub struct DialedPair {
 /// The result of an attempt to connect.
 #[derive(Clone, Debug)]
 pub enum DialOutcome {
-    /// It could not be tried, for this reason.
+    /// The connection could not be tested, for this reason.
     NotTested(String),
-    /// No connection, for this reason.
+    /// The connection failed, for this reason.
     PortClosed(String),
-    /// The link is not up by which it would be reached.
+    /// The SSH link that leads to the peer is not up.
     LinkDown {
         /// The server that connects to the relay.
         outbound_server: String,
-        /// The server that takes the link.
+        /// The server that accepts the SSH link.
         relay: String,
-        /// The address for links of that server, with the port.
+        /// The address and port at which the relay accepts SSH links.
         relay_endpoint: String,
         port: u16,
-        /// The last message of ssh, or another cause.
+        /// Why the SSH link is down: the last message of ssh, or another cause.
         reason: String,
     },
-    /// The link does not work for a reason that no firewall has.
+    /// The SSH link does not work, for a reason other than a firewall.
     LinkUnusable {
         outbound_server: String,
         relay: String,
-        /// The cause, and what to do.
+        /// Why the SSH link does not work, and what to do about it.
         reason: String,
     },
-    /// This DNS name has no IPv4 address on the server that connects. Members use no other.
+    /// This DNS name has no IPv4 address on the server that connects, and members use only IPv4 addresses of names.
     NameNotResolved(String),
-    /// Something that is no server of the cluster answered.
+    /// Something that is no server of the cluster responded.
     UnknownServiceResponded,
-    /// Another server of the cluster answered.
+    /// The named server of the cluster responded, instead of the one that was dialed.
     WrongServerResponded(String),
     Open(ConnectionStats),
 }
@@ -171,33 +178,32 @@ pub enum DialOutcome {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConnectionStats {
     pub round_trip_ms: Option<f64>,
-    /// The address that the one who was dialled saw it come from.
+    /// The connection's source address, as the dialed server saw it.
     pub source_address: Option<IpAddr>,
-    /// How many packets with data were sent, and how many of these again because they were lost.
+    /// How many data packets were sent, and how many of them were retransmitted because they were lost.
     pub packets_sent_and_lost: Option<(u64, u64)>,
-    /// How much of a larger message arrived at the one who was dialled.
+    /// How much of a large test message arrived at the dialed server.
     pub outbound_transfer: Option<BulkTransfer>,
-    /// How much of one arrived at the one who dialled.
+    /// How much of a large test message from the dialed server arrived at the dialing one.
     pub return_transfer: Option<BulkTransfer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BulkTransfer {
-    /// Its bytes.
     pub sent_bytes: u64,
-    /// Those that arrived in time.
+    /// The number of bytes that arrived in time.
     pub arrived_bytes: u64,
 }
 
-/// The notes of all checks.
+/// The errors and warnings of all preflight checks.
 #[derive(Clone, Debug, Default)]
 pub struct PreflightReport {
     issues: Vec<PreflightIssue>,
-    /// Firewalls that may be the cause.
+    /// The firewalls that may have caused the failed connections.
     pub suspect_firewalls: Vec<SuspectFirewall>,
 }
 
-/// The effect of a note on the apply.
+/// Whether a preflight issue stops the apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The cluster will be slow, or a check could not run.
@@ -206,10 +212,11 @@ pub enum Severity {
     Error,
 }
 
-/// A finding as users see it. Each check has an enum `Finding`, and one `From` that gives code, severity and text.
+/// An error or warning of the preflight, as users see it. Each check has an enum `Finding`, and one `From` that gives
+/// code, severity and text.
 #[derive(Clone, Debug, PartialEq)]
 struct PreflightIssue {
-    /// It never changes, so users can search for it. `docs/guides/codes.md` lists all codes.
+    /// The issue's code. It never changes, so users can search for it. `docs/guides/codes.md` lists all codes.
     code: &'static str,
     severity: Severity,
     body: IssueBody,
@@ -227,7 +234,7 @@ impl PreflightIssue {
         Self { code, severity, body }
     }
 
-    /// An error about a pair of servers.
+    /// An error about a pair of servers, which is shown as a row of the table.
     fn table_row_error(code: &'static str, row: table::Row) -> Self {
         let (severity, body) = (Severity::Error, IssueBody::TableRow(row));
         Self { code, severity, body }
@@ -235,26 +242,27 @@ impl PreflightIssue {
 }
 
 impl PreflightReport {
-    /// Whether the apply must not continue.
+    /// Whether any issue is an error, so that the apply must not continue.
     pub fn has_errors(&self) -> bool {
         self.issues_with_severity(Severity::Error).next().is_some()
     }
 
-    /// The codes of the notes of this severity.
-    pub fn codes(&self, wanted: Severity) -> BTreeSet<&'static str> {
-        self.issues_with_severity(wanted).map(|note| note.code).collect()
+    /// The codes of the issues of this severity.
+    pub fn codes(&self, desired: Severity) -> BTreeSet<&'static str> {
+        self.issues_with_severity(desired).map(|note| note.code).collect()
     }
 
-    /// The notes of this severity that are not in the [`table()`]. An error begins with the name of its server.
-    pub fn messages(&self, wanted: Severity) -> impl Iterator<Item = &str> {
-        self.issues_with_severity(wanted).filter_map(|note| match &note.body {
+    /// The messages of the issues of this severity that are not in the [`table()`]. An error begins with the name of
+    /// its server.
+    pub fn messages(&self, desired: Severity) -> impl Iterator<Item = &str> {
+        self.issues_with_severity(desired).filter_map(|note| match &note.body {
             IssueBody::Text(text) => Some(text.as_str()),
             IssueBody::TableRow(_) => None,
         })
     }
 
-    fn issues_with_severity(&self, wanted: Severity) -> impl Iterator<Item = &PreflightIssue> {
-        self.issues.iter().filter(move |note| note.severity == wanted)
+    fn issues_with_severity(&self, desired: Severity) -> impl Iterator<Item = &PreflightIssue> {
+        self.issues.iter().filter(move |note| note.severity == desired)
     }
 
     fn add_issue(&mut self, finding: impl Into<PreflightIssue>) {
@@ -266,21 +274,21 @@ impl PreflightReport {
     }
 }
 
-/// Runs the checks that are switched on. The notes of one pair stay together.
-pub fn evaluate_checks(findings: &PreflightMeasurements) -> PreflightReport {
-    let mut verdict = PreflightReport {
+/// Evaluates the measurements with all checks that are switched on. The issues of one pair stay together.
+pub fn evaluate_checks(measurements: &PreflightMeasurements) -> PreflightReport {
+    let mut report = PreflightReport {
         issues: Vec::new(),
-        suspect_firewalls: firewall::suspect_firewalls(findings),
+        suspect_firewalls: firewall::suspect_firewalls(measurements),
     };
     let checks = || {
         CHECKS
             .iter()
-            .filter(|check| !findings.disabled_checks.contains(check.name))
+            .filter(|check| !measurements.disabled_checks.contains(check.name))
     };
-    for pair in &findings.pairs {
+    for pair in &measurements.pairs {
         for check in checks() {
             if let Evaluator::EachPair(judge) = check.evaluator {
-                judge(pair, &mut verdict);
+                judge(pair, &mut report);
             }
         }
     }
@@ -288,14 +296,14 @@ pub fn evaluate_checks(findings: &PreflightMeasurements) -> PreflightReport {
         match check.evaluator {
             Evaluator::EachPair(_) => {}
             Evaluator::EachServer(judge) => {
-                for (name, server) in &findings.servers {
-                    judge(name, server, &mut verdict);
+                for (name, server) in &measurements.servers {
+                    judge(name, server, &mut report);
                 }
             }
-            Evaluator::WholeCluster(judge) => judge(findings, &mut verdict),
+            Evaluator::WholeCluster(judge) => judge(measurements, &mut report),
         }
     }
-    verdict
+    report
 }
 
 #[cfg(test)]

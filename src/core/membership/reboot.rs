@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-/// What a machine says of itself.
+/// What a machine reports that decides whether it may be rebooted.
 #[derive(Clone, Debug)]
 pub struct MachineRebootInfo {
     /// The kernel's boot ID.
     pub boot_id: String,
-    /// What else runs there that has a quorum or a workload of its own.
+    /// The other services on the machine that have a quorum or a workload of their own.
     pub other_workloads: BTreeSet<String>,
     pub member_starts_at_boot: bool,
     pub has_data_in_memory: bool,
@@ -34,8 +34,11 @@ pub enum RebootRefusal {
     IsOnlyRelay,
 }
 
+/// Checks that a machine may be rebooted.
+///
 /// # Errors
-/// If the member would not come back, or a reboot would stop what the user may not have thought of.
+///
+/// If the member would not come back, or a reboot would stop something that the user may not have thought of.
 pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool) -> Result<(), RebootRefusal> {
     if machine.has_data_in_memory {
         return Err(RebootRefusal::DataInMemory);
@@ -50,9 +53,11 @@ pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool
     }
 }
 
-/// `others` has the network of each other server whose member is healthy, and whether that server is `outbound_only`.
+/// Checks that the other members still reach each other during a server's reboot. `others` has the network of each
+/// other server whose member is healthy, and whether that server is `outbound_only`.
 ///
 /// # Errors
+///
 /// If the others reach each other only through the server that is to reboot.
 pub fn check_is_not_only_relay(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
     let networks: BTreeSet<&str> = others.iter().map(|(network, _)| *network).collect();

@@ -1,5 +1,6 @@
-//! A plan that takes a founded cluster away and makes one in its place: the data would lie aside, and the new cluster would be empty. Terraform
-//! plans so if a resource got another address without a `moved` block, and if a cluster got another name.
+//! Detects a plan that destroys a bootstrapped cluster and creates one in its place: the data would be moved aside, and
+//! the new cluster would be empty. Terraform plans this if a resource got another address without a `moved` block, or a
+//! cluster got another name.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +9,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedCluster {
     pub name: String,
-    /// Where its servers are, as far as that is known.
+    /// The locations of the cluster's servers, as far as they are known. They show whether two clusters share a server.
     #[serde(rename = "places")]
     pub server_locations: BTreeSet<String>,
 }
 
 impl PlannedCluster {
-    /// Whether they have a server in common.
+    /// Whether the two clusters have a server in common.
     #[must_use]
     pub fn shares_servers(&self, other: &Self) -> bool {
         !self.server_locations.is_disjoint(&other.server_locations)
@@ -30,7 +31,8 @@ pub struct ClustersInPlan {
 }
 
 impl ClustersInPlan {
-    /// A founded cluster is to go; says which new one is to take its place.
+    /// Records that the plan destroys a bootstrapped cluster. Returns the new cluster that the plan creates in its
+    /// place, if any.
     pub fn record_destroy(&mut self, token: &str, cluster: PlannedCluster) -> Option<PlannedCluster> {
         self.reset_if_already_planned(token);
         let in_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
@@ -39,13 +41,14 @@ impl ClustersInPlan {
         found
     }
 
-    /// A founded cluster is to stay, or is to be replaced: then the plan of the new one follows.
+    /// Records that the plan keeps a bootstrapped cluster. If Terraform replaces it, the plan of the new cluster
+    /// follows.
     pub fn record_retain(&mut self, token: &str, cluster: PlannedCluster) {
         self.reset_if_already_planned(token);
         self.retained.push((token.to_owned(), cluster));
     }
 
-    /// A cluster is to be made; says in which founded one's place.
+    /// Records that the plan creates a cluster. Returns the bootstrapped cluster whose place it would take, if any.
     pub fn record_create(&mut self, cluster: PlannedCluster) -> Option<PlannedCluster> {
         let destroyed = self
             .destroyed
@@ -60,12 +63,13 @@ impl ClustersInPlan {
         found
     }
 
-    /// Another run begins.
+    /// Forgets all recorded clusters, because another run begins.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// A cluster is planned once in a plan. The second time it is another one's.
+    /// Forgets all recorded clusters if the one with this token is among them. A plan has each cluster once, so a
+    /// second time means that a new plan has begun.
     fn reset_if_already_planned(&mut self, token: &str) {
         let mut before = self.destroyed.iter().chain(&self.retained);
         if before.any(|(known, _)| known == token) {

@@ -1,5 +1,5 @@
-//! Whether a cluster without a quorum may recover from one member's data. If the old cluster still lived, there would be two. So recovery is refused
-//! while other members could form a quorum.
+//! Whether a cluster without a quorum may recover from one member's data. If the old cluster still lived, there would
+//! be two. So recovery is refused while other members could form a quorum.
 //!
 #![doc = include_str!("recovery.md")]
 
@@ -11,45 +11,46 @@ use super::remedy::Remedy;
 use super::voters::{self, MembershipReport};
 use super::{nested_mount, quorum};
 
-/// By how much a new cluster's revision is raised. It is marked as compacted, so that watches fail and clients list again, instead of missing writes.
+/// The amount by which a recovery or a rollback raises the new cluster's revision. The revision is marked as compacted,
+/// so that watches fail and clients list again, instead of missing writes.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
-    /// It could not be observed; the text says why.
+    /// The server could not be observed; the text is the reason.
     Unreachable(String),
     Reachable(ServerContents),
-    /// The state lacks it, and its member accepts connections.
+    /// The server is not in the state, and its member accepts connections.
     LiveVoterNotInState,
 }
 
-/// The cluster's state on a reachable server.
+/// What a reachable server has of the cluster that is to be recovered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerContents {
     pub member: MemberObservation,
-    /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
+    /// Whether the server's data already belongs to the new cluster, because an earlier run got that far.
     pub has_recovered_data: bool,
-    /// Whether a foreign service may have its member, which a recovery could neither count nor stop.
+    /// Whether a foreign service may still have the server's member, which a recovery could neither count nor stop.
     pub adoption_is_unfinished: bool,
-    /// `None` if its member does not answer.
+    /// What the server's member reports about the voters; `None` if it does not respond.
     pub membership_report: Option<MembershipReport>,
-    /// The revision that its member reports.
+    /// The revision that the server's member reports.
     pub revision: Option<i64>,
-    /// A mount point inside its data.
+    /// A mount point inside the member's data, which prevents renaming that data.
     pub nested_mount_point: Option<String>,
 }
 
-/// The recovery that the user asks for.
+/// The recovery that the user requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryRequest {
     /// The token of the cluster that lost its quorum.
     pub old_token: String,
-    /// The token of the one that is to be.
+    /// The token of the cluster that the recovery creates.
     pub new_token: String,
-    /// The server whose data it goes on from.
+    /// The server from whose data the cluster is recovered.
     pub survivor: String,
-    /// The servers that are said to be gone for good.
+    /// The servers that the user declares permanently lost.
     pub lost_servers: BTreeSet<String>,
     /// The servers that the state knows to have left the cluster. A member that was cut off may still list them.
     pub removed_servers: BTreeSet<String>,
@@ -57,51 +58,53 @@ pub struct RecoveryRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryDecision {
-    /// Stop the members on these servers for good, then make the survivor's data that of a cluster of its own.
+    /// Permanently stop the members on these servers, then turn the survivor's data into a new cluster of one member.
     Proceed(BTreeSet<String>),
-    /// Not allowed, for these reasons, a list for each server.
+    /// The recovery is refused, with the reasons for each server.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryRefusal {
-    /// It is named in `lost`, but answers.
+    /// The server is named in `lost`, but responds.
     #[strum(serialize = "lost-server-answers")]
     LostServerResponds,
-    /// It is not said to be lost, and does not answer.
+    /// The server is unreachable for this reason, and is not named in `lost`.
     #[strum(serialize = "unreached")]
     Unreachable(String),
-    /// It is named in `lost`, and neither the state nor a member knows it.
+    /// The server is named in `lost`, but neither the state nor a member knows it.
     #[strum(serialize = "unknown-server")]
     UnknownLostServer,
     #[strum(serialize = "unknown-voter-answers")]
     UnknownVoterResponds,
     AdoptionUnfinished,
-    /// Its member knows a leader.
+    /// The server's member knows a leader, so the cluster has a quorum and needs no recovery.
     #[strum(serialize = "leader-exists")]
     ClusterHasLeader,
-    /// There is nothing to go on from.
+    /// The survivor holds no member data to recover from.
     #[strum(serialize = "no-data")]
     SurvivorHasNoData,
-    /// It is to be the survivor, which has to start once.
+    /// The survivor has to start once during the recovery, but its member can't start.
     SurvivorCannotStart(StartFailure),
     OtherCluster(Option<String>),
-    /// It and others hold the data of a quorum.
+    /// The reachable servers still hold the data of a quorum, so the cluster can be repaired without a recovery.
     #[strum(serialize = "quorum-remains")]
     QuorumStillHasData {
         voters_with_data: usize,
         voters: usize,
-        /// How they get their quorum back.
+        /// How the members can get their quorum back.
         remedy: Remedy,
     },
-    /// A disk is mounted at this place inside its data.
+    /// A disk is mounted at this path inside the member's data.
     #[strum(serialize = "disk-in-data")]
     MountPointInsideData(String),
-    /// The server has new addresses, and its member is still at the old ones. This and the following are for rollbacks.
+    /// The server has new addresses, but its member is still at the old ones. This variant and the following ones apply
+    /// only to rollbacks.
     #[strum(serialize = "old-machine-answers")]
     OldMachineResponds,
-    /// It has data of the new cluster, from the snapshot with this checksum.
+    /// The server already has data of the new cluster, but from a different snapshot, with this checksum if it is
+    /// known.
     #[strum(serialize = "other-snapshot")]
     RestoredFromOtherSnapshot(Option<String>),
     VersionTooOld {
@@ -200,51 +203,53 @@ impl fmt::Display for RecoveryRefusal {
     }
 }
 
-/// What a server holds, if a recovery or a rollback may stop its member. `None` for a lost server. `tokens` are the old and the new cluster's.
+/// Checks that a recovery or a rollback may stop a server's member, and returns the server's contents, or `None` for a
+/// lost server. `tokens` are the old and the new cluster's.
 pub(super) fn check_member_may_be_stopped<'a>(
-    seen: &'a ObservedServer,
+    observation: &'a ObservedServer,
     is_lost: bool,
     tokens: [&str; 2],
 ) -> Result<Option<&'a ServerContents>, RecoveryRefusal> {
-    let holding = match seen {
+    let contents = match observation {
         ObservedServer::Unreachable(_) if is_lost => return Ok(None),
         ObservedServer::Unreachable(why) => return Err(RecoveryRefusal::Unreachable(why.clone())),
         ObservedServer::LiveVoterNotInState => return Err(RecoveryRefusal::UnknownVoterResponds),
         ObservedServer::Reachable(_) if is_lost => return Err(RecoveryRefusal::LostServerResponds),
-        ObservedServer::Reachable(holding) if holding.adoption_is_unfinished => {
+        ObservedServer::Reachable(contents) if contents.adoption_is_unfinished => {
             return Err(RecoveryRefusal::AdoptionUnfinished);
         }
-        ObservedServer::Reachable(holding) => holding,
+        ObservedServer::Reachable(contents) => contents,
     };
-    match (holding.member.member_state(&tokens), &holding.nested_mount_point) {
+    match (contents.member.member_state(&tokens), &contents.nested_mount_point) {
         (MemberState::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
-        _ if holding.member.has_data && holding.member.cluster_token.is_none() => {
+        _ if contents.member.has_data && contents.member.cluster_token.is_none() => {
             Err(RecoveryRefusal::OtherCluster(None))
         }
         (_, Some(point)) => Err(RecoveryRefusal::MountPointInsideData(point.clone())),
-        _ => Ok(Some(holding)),
+        _ => Ok(Some(contents)),
     }
 }
 
-/// Decides. `servers` are those of the state, and the voters that the state lacks.
-pub fn decide_recovery(wanted: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> RecoveryDecision {
+/// Decides whether the requested recovery may proceed. `servers` has the servers of the state, and the voters that the
+/// state lacks.
+pub fn decide_recovery(desired: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> RecoveryDecision {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
-    let (mut standings, mut said) = (BTreeMap::new(), BTreeMap::new());
-    for (name, seen) in servers {
+    let (mut member_states, mut reports) = (BTreeMap::new(), BTreeMap::new());
+    for (name, observation) in servers {
         let ServerContents {
             member,
             has_recovered_data,
             membership_report,
             ..
         } = match check_member_may_be_stopped(
-            seen,
-            wanted.lost_servers.contains(name),
-            [&wanted.old_token, &wanted.new_token],
+            observation,
+            desired.lost_servers.contains(name),
+            [&desired.old_token, &desired.new_token],
         ) {
-            Ok(Some(holding)) => holding,
+            Ok(Some(contents)) => contents,
             Ok(None) => {
-                standings.insert(name.clone(), MemberState::Unreachable);
+                member_states.insert(name.clone(), MemberState::Unreachable);
                 continue;
             }
             Err(refusal) => {
@@ -252,52 +257,52 @@ pub fn decide_recovery(wanted: &RecoveryRequest, servers: &BTreeMap<String, Obse
                 continue;
             }
         };
-        let (standing, is_survivor) = (
-            member.member_state(&[&wanted.old_token, &wanted.new_token]),
-            *name == wanted.survivor,
+        let (member_state, is_survivor) = (
+            member.member_state(&[&desired.old_token, &desired.new_token]),
+            *name == desired.survivor,
         );
-        match &standing {
+        match &member_state {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
             _ if *has_recovered_data => continue,
             MemberState::Serving => refuse(name, RecoveryRefusal::ClusterHasLeader),
             MemberState::CannotStart(cause)
-                if is_survivor && (standing.has_damaged_files() || *cause == StartFailure::DiskFull) =>
+                if is_survivor && (member_state.has_damaged_files() || *cause == StartFailure::DiskFull) =>
             {
                 refuse(name, RecoveryRefusal::SurvivorCannotStart(cause.clone()));
             }
             _ => {}
         }
-        standings.insert(name.clone(), standing);
-        said.extend(
+        member_states.insert(name.clone(), member_state);
+        reports.extend(
             membership_report
                 .clone()
                 .map(|membership_report| (name.clone(), membership_report)),
         );
     }
-    let survivor = match servers.get(&wanted.survivor) {
-        Some(ObservedServer::Reachable(holding)) => Some(holding),
+    let survivor = match servers.get(&desired.survivor) {
+        Some(ObservedServer::Reachable(contents)) => Some(contents),
         _ => None,
     };
-    if survivor.is_none_or(|holding| !holding.member.has_data && !holding.adoption_is_unfinished) {
-        refuse(&wanted.survivor, RecoveryRefusal::SurvivorHasNoData);
+    if survivor.is_none_or(|contents| !contents.member.has_data && !contents.adoption_is_unfinished) {
+        refuse(&desired.survivor, RecoveryRefusal::SurvivorHasNoData);
     }
-    let votes = standings
+    let votes = member_states
         .iter()
-        .filter(|(_, standing)| standing.has_data_to_vote_with());
+        .filter(|(_, member_state)| member_state.has_data_to_vote_with());
     let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
-    let mut voters = voters::voters_for_quorum_check(servers.keys().cloned().collect(), &with_data, &said);
+    let mut voters = voters::voters_for_quorum_check(servers.keys().cloned().collect(), &with_data, &reports);
     let present: BTreeSet<String> = servers
         .keys()
-        .filter(|name| !wanted.removed_servers.contains(*name))
+        .filter(|name| !desired.removed_servers.contains(*name))
         .cloned()
         .collect();
-    if !voters.is_disjoint(&wanted.removed_servers) && (&present & &with_data).len() >= quorum(present.len()) {
+    if !voters.is_disjoint(&desired.removed_servers) && (&present & &with_data).len() >= quorum(present.len()) {
         voters = present;
     }
     let votes: Vec<&String> = voters.intersection(&with_data).collect();
-    standings.retain(|name, _| voters.contains(name));
-    let is_recovered = survivor.is_some_and(|holding| holding.has_recovered_data);
-    for name in wanted
+    member_states.retain(|name, _| voters.contains(name));
+    let is_recovered = survivor.is_some_and(|contents| contents.has_recovered_data);
+    for name in desired
         .lost_servers
         .iter()
         .filter(|name| !is_recovered && !servers.contains_key(*name))
@@ -308,14 +313,14 @@ pub fn decide_recovery(wanted: &RecoveryRequest, servers: &BTreeMap<String, Obse
         let quorum = RecoveryRefusal::QuorumStillHasData {
             voters_with_data: votes.len(),
             voters: voters.len(),
-            // A quorum of votes needs no remedy that names the cluster or a folder.
-            remedy: Remedy::to_regain_quorum("", "", &standings),
+            // A quorum of votes needs no remedy that names the cluster or a directory.
+            remedy: Remedy::to_regain_quorum("", "", &member_states),
         };
         // One message is enough.
         refuse(
             votes
                 .iter()
-                .find(|name| ***name == wanted.survivor)
+                .find(|name| ***name == desired.survivor)
                 .unwrap_or(&votes[0]),
             quorum,
         );
@@ -325,23 +330,23 @@ pub fn decide_recovery(wanted: &RecoveryRequest, servers: &BTreeMap<String, Obse
     }
     let others = servers
         .keys()
-        .filter(|name| **name != wanted.survivor && !wanted.lost_servers.contains(*name));
+        .filter(|name| **name != desired.survivor && !desired.lost_servers.contains(*name));
     RecoveryDecision::Proceed(others.cloned().collect())
 }
 
 /// How far a restarted member has applied its log. After a crash, some entries reach the database only by this replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogReplayProgress {
-    /// Up to which index its log says that entries are committed.
+    /// The index up to which the member's log marks entries as committed.
     pub committed_index: u64,
-    /// Up to which index its last raft snapshot goes: all of that is in the database.
+    /// The index of the member's last raft snapshot. All entries up to it are in the database.
     pub snapshot_index: u64,
-    /// Up to which index it has applied what is committed since it started; 0 before the first.
+    /// The index up to which the member has applied committed entries since it started; 0 before the first one.
     pub applied_index: u64,
 }
 
 impl LogReplayProgress {
-    /// Whether everything is in the database that the log says is committed.
+    /// Whether all committed entries of the log are in the database.
     pub fn is_fully_applied(&self) -> bool {
         self.snapshot_index.max(self.applied_index) >= self.committed_index
     }
@@ -405,18 +410,19 @@ mod tests {
         ObservedServer::Unreachable("no route".into())
     }
 
-    fn server_map(seen: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
-        seen.iter()
-            .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
+    fn server_map(observation: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
+        observation
+            .iter()
+            .map(|(name, observation)| ((*name).to_owned(), observation.clone()))
             .collect()
     }
 
     fn refusals_for_server(
-        wanted: &RecoveryRequest,
-        seen: &[(&str, ObservedServer)],
+        desired: &RecoveryRequest,
+        observation: &[(&str, ObservedServer)],
         name: &str,
     ) -> Vec<RecoveryRefusal> {
-        match decide_recovery(wanted, &server_map(seen)) {
+        match decide_recovery(desired, &server_map(observation)) {
             RecoveryDecision::Proceed(_) => Vec::new(),
             RecoveryDecision::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
         }
@@ -424,30 +430,30 @@ mod tests {
 
     #[test]
     fn one_of_three_members_recovers_when_two_are_lost() {
-        let seen = [
+        let observation = [
             ("a", server_with_data()),
             ("b", unreachable_server()),
             ("c", unreachable_server()),
         ];
         assert_eq!(
-            decide_recovery(&recovery_request(&["b", "c"]), &server_map(&seen)),
+            decide_recovery(&recovery_request(&["b", "c"]), &server_map(&observation)),
             RecoveryDecision::Proceed(BTreeSet::new())
         );
         assert_eq!(
-            refusals_for_server(&recovery_request(&["b"]), &seen, "c"),
+            refusals_for_server(&recovery_request(&["b"]), &observation, "c"),
             [RecoveryRefusal::Unreachable("no route".into())]
         );
     }
 
     #[test]
     fn a_responding_server_cannot_be_declared_lost() {
-        let seen = [
+        let observation = [
             ("a", server_with_data()),
             ("b", server_with_data()),
             ("c", unreachable_server()),
         ];
         assert_eq!(
-            refusals_for_server(&recovery_request(&["b", "c"]), &seen, "b"),
+            refusals_for_server(&recovery_request(&["b", "c"]), &observation, "b"),
             [RecoveryRefusal::LostServerResponds]
         );
         let two = RecoveryRefusal::QuorumStillHasData {
@@ -455,7 +461,7 @@ mod tests {
             voters: 3,
             remedy: Remedy::ApplyToStartMembers,
         };
-        assert_eq!(refusals_for_server(&recovery_request(&["c"]), &seen, "a"), [two]);
+        assert_eq!(refusals_for_server(&recovery_request(&["c"]), &observation, "a"), [two]);
     }
 
     #[test]
@@ -486,18 +492,18 @@ mod tests {
 
     #[test]
     fn other_members_with_data_are_stopped_if_they_are_no_quorum() {
-        let seen = [
+        let observation = [
             ("a", server_with_data()),
             ("b", server_with_data()),
             ("c", unreachable_server()),
             ("d", unreachable_server()),
             ("e", unreachable_server()),
         ];
-        let go = decide_recovery(&recovery_request(&["c", "d", "e"]), &server_map(&seen));
+        let go = decide_recovery(&recovery_request(&["c", "d", "e"]), &server_map(&observation));
         assert_eq!(go, RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()])));
     }
 
-    /// a was cut off while d and e left. b is stopped, and c is lost.
+    /// In this scenario, server a was cut off while d and e left. Server b is stopped, and c is lost.
     #[test]
     fn an_outdated_member_list_does_not_hide_a_quorum() {
         let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
@@ -506,7 +512,7 @@ mod tests {
             membership_report: Some(MembershipReport::Voters(names("abcde"))),
             ..ServerContents::default()
         });
-        let seen = [
+        let observation = [
             ("a", stale),
             ("b", server_with_data()),
             ("c", unreachable_server()),
@@ -514,7 +520,7 @@ mod tests {
             ("e", unreachable_server()),
         ];
         let imported = recovery_request(&["c", "d", "e"]);
-        assert_eq!(refusals_for_server(&imported, &seen, "a"), []);
+        assert_eq!(refusals_for_server(&imported, &observation, "a"), []);
         let shrunk = RecoveryRequest {
             removed_servers: names("de"),
             ..imported
@@ -524,7 +530,7 @@ mod tests {
             voters: 3,
             remedy: Remedy::ApplyToStartMembers,
         };
-        assert_eq!(refusals_for_server(&shrunk, &seen, "a"), [quorum]);
+        assert_eq!(refusals_for_server(&shrunk, &observation, "a"), [quorum]);
     }
 
     #[test]
@@ -538,9 +544,9 @@ mod tests {
             ..ServerContents::default()
         });
         let fenced = reachable_server(member_with_token("u", false));
-        let seen = [("a", done), ("b", fenced), ("c", unreachable_server())];
+        let observation = [("a", done), ("b", fenced), ("c", unreachable_server())];
         assert_eq!(
-            decide_recovery(&recovery_request(&["c"]), &server_map(&seen)),
+            decide_recovery(&recovery_request(&["c"]), &server_map(&observation)),
             RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()]))
         );
     }
@@ -570,7 +576,7 @@ mod tests {
             Just(Some("u".to_owned())),
             Just(Some("x".to_owned()))
         ];
-        let holding = (cluster_token, any::<bool>(), any::<bool>()).prop_map(|(cluster_token, has_data, leader)| {
+        let contents = (cluster_token, any::<bool>(), any::<bool>()).prop_map(|(cluster_token, has_data, leader)| {
             reachable_server(MemberObservation {
                 cluster_token,
                 has_data,
@@ -578,24 +584,24 @@ mod tests {
                 ..MemberObservation::default()
             })
         });
-        prop_oneof![2 => Just(unreachable_server()), 3 => holding]
+        prop_oneof![2 => Just(unreachable_server()), 3 => contents]
     }
 
     proptest! {
         #[test]
-        fn no_recovery_while_other_members_may_be_a_quorum(seen in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
+        fn no_recovery_while_other_members_may_be_a_quorum(observation in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
             let servers: BTreeMap<String, ObservedServer> =
-                seen.iter().enumerate().map(|(at, (seen, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), seen.clone())).collect();
-            let lost_servers = servers.keys().zip(&seen).filter(|(name, (_, lost_servers))| *lost_servers && *name != "a").map(|(name, _)| name.clone()).collect();
-            let wanted = RecoveryRequest { lost_servers, ..recovery_request(&[]) };
-            if let RecoveryDecision::Proceed(fenced) = decide_recovery(&wanted, &servers) {
+                observation.iter().enumerate().map(|(at, (observation, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), observation.clone())).collect();
+            let lost_servers = servers.keys().zip(&observation).filter(|(name, (_, lost_servers))| *lost_servers && *name != "a").map(|(name, _)| name.clone()).collect();
+            let desired = RecoveryRequest { lost_servers, ..recovery_request(&[]) };
+            if let RecoveryDecision::Proceed(fenced) = decide_recovery(&desired, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
-                let reached = servers.values().filter_map(|seen| match seen { ObservedServer::Reachable(one) => Some(one), _ => None });
+                let reached = servers.values().filter_map(|observation| match observation { ObservedServer::Reachable(one) => Some(one), _ => None });
                 prop_assert!(reached.clone().all(|one| !one.member.has_leader));
                 prop_assert!(reached.filter(|one| one.member.has_data).count() < quorum(servers.len()));
-                for (name, seen) in &servers {
-                    let known = matches!(seen, ObservedServer::Reachable(_));
-                    prop_assert_eq!(known, !wanted.lost_servers.contains(name));
+                for (name, observation) in &servers {
+                    let known = matches!(observation, ObservedServer::Reachable(_));
+                    prop_assert_eq!(known, !desired.lost_servers.contains(name));
                     prop_assert_eq!(fenced.contains(name), known && name != "a");
                 }
             }

@@ -1,4 +1,5 @@
-//! The ways out of refusals, as values. A message takes its command from one, and the simulation's user follows the same one.
+//! The advice that resolves refusals, as values. A message takes its command from a remedy, and the simulated user
+//! follows the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,65 +12,69 @@ use super::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// An apply starts the members that are stopped.
+    /// The user runs an apply, which starts the members that are stopped.
     ApplyToStartMembers,
-    /// Enough members run, and they don't reach each other.
+    /// Enough members run but don't reach each other, so the user has to open their peer ports.
     RepairPeerConnections,
     /// The user repairs what keeps this member from starting.
     RepairMember { server: String, cause: StartFailure },
     /// The user brings these servers back.
     BringServersBack { servers: BTreeSet<String> },
-    /// Members are repaired in an apply that removes none. A refused delete keeps Terraform from the changes that would repair them.
+    /// The user first repairs the other members, in an apply that removes none. A refused delete keeps Terraform from
+    /// making the changes that would repair them.
     PostponeRemoval,
-    /// Voters that the configuration has no resource for get one.
+    /// The user adds a resource for each voter that has none in the configuration.
     AddMemberResources,
     /// Terraform replaces the member, which then gets the data of the others.
     ReplaceMember {
         resource_type: &'static str,
         server: String,
     },
-    /// The same for a member that no state has. Its data is moved away by hand.
+    /// The user moves the member's data aside by hand, so that it gets the data of the others. This is for a member
+    /// that is in no state, which Terraform can't replace.
     MoveDataAsideByHand {
         server: String,
         service_unit: String,
         data_dir: String,
     },
-    /// The member that the alarm CORRUPT names keeps a good one from starting.
+    /// The user stops the member that the alarm CORRUPT names, because it keeps a good member from starting.
     StopCorruptMember {
         cluster: String,
         corrupt_server: String,
-        /// The command that stops it.
+        /// The command that stops the corrupt member.
         stop_command: String,
         intact_server: String,
     },
-    /// The cluster goes on from the data of one member. `survivors` has those to choose from.
+    /// The user recovers the cluster from the data of one member. `survivors` has the servers to choose from.
     RecoverFromSurvivor {
         cluster: String,
         survivors: Vec<String>,
         lost_servers: BTreeSet<String>,
     },
-    /// No member can start, and the database in this folder may be whole.
+    /// No member can start, so the user restores the cluster from the database in this data directory, which may be
+    /// intact.
     RestoreFromDatabaseFile {
         cluster: String,
         server: String,
         data_dir: String,
     },
-    /// No server has data.
+    /// No server has data, so the user has to restore the cluster from a snapshot.
     RestoreFromSnapshot,
-    /// The cluster makes new CAs, whose keys it has.
+    /// The user has the cluster create new CAs, whose keys it then has.
     RotateCas,
-    /// All members get a quota of at least so many bytes.
+    /// The user raises the quota of all members to at least this many bytes.
     RaiseQuota { bytes: u64 },
 }
 
 impl Remedy {
-    /// The way back to a quorum that risks the fewest writes. `voters` are by their servers, and `folder` is their data directory.
-    pub fn to_regain_quorum(cluster: &str, folder: &str, voters: &BTreeMap<String, MemberState>) -> Self {
-        let servers = |wanted: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
-            let found = voters.iter().filter(|(_, standing)| wanted(standing));
+    /// Chooses the remedy for a lost quorum that risks the fewest writes. `voters` has the state of each voter by its
+    /// server, and `dir` is their data directory.
+    pub fn to_regain_quorum(cluster: &str, dir: &str, voters: &BTreeMap<String, MemberState>) -> Self {
+        let servers = |desired: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
+            let found = voters.iter().filter(|(_, member_state)| desired(member_state));
             found.map(|(name, _)| name.clone()).collect()
         };
-        let count = |wanted: MemberState| servers(&|standing| *standing == wanted).len();
+        let count = |desired: MemberState| servers(&|member_state| *member_state == desired).len();
         let (running, stopped) = (servers(&MemberState::is_running).len(), count(MemberState::Stopped));
         let mut survivors = servers(&MemberState::has_data_to_vote_with);
         let lost_servers: BTreeSet<String> = servers(&|one| *one == MemberState::Unreachable).into_iter().collect();
@@ -104,13 +109,14 @@ impl Remedy {
             Some(server) => Self::RestoreFromDatabaseFile {
                 cluster,
                 server,
-                data_dir: folder.to_owned(),
+                data_dir: dir.to_owned(),
             },
             None => Self::RestoreFromSnapshot,
         }
     }
 
-    /// Whether it makes a new cluster of what is left. k3s does that with its own commands.
+    /// Whether the remedy creates a new cluster from what is left, by a recovery or a restore. k3s does that with its
+    /// own commands.
     pub fn creates_new_cluster(&self) -> bool {
         matches!(
             self,
@@ -120,8 +126,8 @@ impl Remedy {
 }
 
 impl DataDamage {
-    /// How to repair it by `remedy`, and whether that is safe now: `healthy` of the `others` take part in the cluster. If they are too few, `first`
-    /// says how the cluster gets a quorum.
+    /// The message that explains how to repair this damage with `remedy`, and whether that is safe now: `healthy` of
+    /// the `others` take part in the cluster. If they are too few, `first` describes how the cluster gets a quorum.
     pub fn repair_advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
         let needed = quorum(others);
         if let Self::CopyRunsElsewhere { copy_server } = self {
@@ -172,7 +178,7 @@ fn repair_instruction(server: &str, cause: &StartFailure) -> String {
     }
 }
 
-/// As whole sentences.
+/// Formats the remedy as advice, in whole sentences.
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -262,11 +268,11 @@ mod tests {
     fn a_member_is_replaced_only_while_the_others_are_a_quorum() {
         let (resource_type, server) = ("etcd_member", "b1".to_owned());
         let replace = Remedy::ReplaceMember { resource_type, server };
-        let said = |others, healthy| DataDamage::CorruptFiles.repair_advice(&replace, (others, healthy), "");
-        assert!(said(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
-        assert!(said(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
-        assert!(said(2, 1).contains("Do not replace this member yet"));
-        assert!(said(0, 0).contains("Do not replace it."));
+        let reports = |others, healthy| DataDamage::CorruptFiles.repair_advice(&replace, (others, healthy), "");
+        assert!(reports(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
+        assert!(reports(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
+        assert!(reports(2, 1).contains("Do not replace this member yet"));
+        assert!(reports(0, 0).contains("Do not replace it."));
     }
 
     #[test]
@@ -285,13 +291,13 @@ mod tests {
     #[test]
     fn a_repair_comes_first_if_empty_servers_may_never_have_voted() {
         use MemberState::{CannotStart, NoData, RunningWithoutLeader};
-        let standings = [
+        let member_states = [
             CannotStart(StartFailure::ExitsForUnknownReason),
             RunningWithoutLeader,
             NoData,
             NoData,
         ];
-        let voters = ["a", "b", "c", "d"].map(str::to_owned).into_iter().zip(standings);
+        let voters = ["a", "b", "c", "d"].map(str::to_owned).into_iter().zip(member_states);
         let remedy = Remedy::to_regain_quorum("main", "/data", &voters.collect());
         assert!(matches!(remedy, Remedy::RepairMember { server, .. } if server == "a"));
     }
@@ -300,8 +306,12 @@ mod tests {
     fn a_recovery_is_advised_only_as_the_last_resort() {
         use MemberState::{CannotStart, NoData, RunningWithoutLeader, Stopped, Unreachable};
         let damaged = || CannotStart(StartFailure::DataDamaged(DataDamage::CorruptFiles));
-        let remedy = |standings: [MemberState; 3]| {
-            let voters = ["a", "b", "c"].map(str::to_owned).into_iter().zip(standings).collect();
+        let remedy = |member_states: [MemberState; 3]| {
+            let voters = ["a", "b", "c"]
+                .map(str::to_owned)
+                .into_iter()
+                .zip(member_states)
+                .collect();
             Remedy::to_regain_quorum("main", "/data", &voters)
         };
         assert_eq!(

@@ -1,12 +1,13 @@
-//! Whether running members may be sent to other addresses of their peers.
+//! Decides whether running members may switch to new addresses of their peers.
 //!
-//! A pair whose old path is dead has nothing to lose, and the new address may be its repair. So only a path that works is protected.
+//! A pair whose old path is dead has nothing to lose, and the new address may be its repair. So only a path that works
+//! is protected.
 
 use std::collections::BTreeSet;
 
 use super::preflight::{DialOutcome, DialedPair, PreflightMeasurements, PreflightReport, evaluate_checks};
 
-/// The test of one directed pair whose old path works.
+/// The test of the new address of one directed pair, whose old path works.
 #[derive(Clone, Debug)]
 pub struct NewPathTest {
     pub pair: DialedPair,
@@ -14,7 +15,8 @@ pub struct NewPathTest {
     pub listens_only_after_restart: bool,
 }
 
-/// The preflight's verdict on the new paths that don't lead to their members. A path that could not be tested is not held against the change.
+/// The preflight's report on the new paths that don't lead to their members. A path that could not be tested does not
+/// count against the change.
 pub fn report_failed_paths(paths: &[NewPathTest]) -> PreflightReport {
     let pairs = paths.iter().map(|path| path.pair.clone());
     let failed = pairs.filter(|pair| !matches!(pair.outcome, DialOutcome::Open(_) | DialOutcome::NotTested(_)));
@@ -24,8 +26,9 @@ pub fn report_failed_paths(paths: &[NewPathTest]) -> PreflightReport {
     })
 }
 
-/// The servers whose members have to listen at their new addresses in an earlier apply. One such member is no problem: it restarts, and reaches all
-/// others. Of two, the first to restart would not reach the second, and no restart follows one that can't be verified.
+/// The servers whose members have to listen at their new addresses in an earlier apply. One such member is no problem:
+/// it restarts, and reaches all others. Of two, the first to restart would not reach the second, and no restart follows
+/// one that can't be verified.
 pub fn servers_that_must_listen_first(paths: &[NewPathTest]) -> BTreeSet<String> {
     let late = paths.iter().filter(|path| path.listens_only_after_restart);
     let late: BTreeSet<String> = late.map(|path| path.pair.to.clone()).collect();

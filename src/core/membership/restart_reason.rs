@@ -1,17 +1,17 @@
 //! Why a running member has to restart.
 
-/// In the order in which `last_change` names them.
+/// Why a running member has to restart. The variants are in the order in which the attribute `last_change` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum RestartReason {
     Version,
-    /// etcd's configuration file differs in what etcd reads only when it starts.
+    /// etcd's configuration file differs in options that etcd reads only when it starts.
     Configuration,
     #[strum(serialize = "unit")]
     ServiceUnit,
     #[strum(serialize = "authorities")]
     TrustedCas,
-    /// Only a restart closes the connections that were accepted with a revoked certificate.
+    /// Certificates were revoked, and only a restart closes the connections that were accepted with them.
     #[strum(serialize = "revocations")]
     RevokedCertificates,
     /// The process runs another binary than the desired one.
@@ -20,7 +20,7 @@ pub enum RestartReason {
     /// The binary comes from another place or is installed again, and may turn out to differ.
     #[strum(serialize = "binary")]
     BinaryReinstalled,
-    /// The previous service still runs the member.
+    /// The member is to be adopted, and its previous service still runs it.
     Adoption,
     /// An apply has written the files, and was interrupted before the restart.
     #[strum(serialize = "pending")]
@@ -28,7 +28,7 @@ pub enum RestartReason {
 }
 
 impl RestartReason {
-    /// Its name in `last_change` and in messages.
+    /// The reason's name in the attribute `last_change` and in messages.
     pub fn label(self) -> &'static str {
         match self {
             Self::ServiceUnit => "configuration",

@@ -1,12 +1,17 @@
 //! Whether a cluster may be rolled back to a snapshot, and on which server the new cluster begins.
 //!
-//! A rollback is a recovery whose data comes from a snapshot, so it may end a cluster that has a quorum. Its token follows from the old one.
+//! A rollback is a recovery whose data comes from a snapshot, so it may end a cluster that has a quorum. Its token
+//! follows from the old one.
 //!
-//! 1. The snapshot is brought to the first server. If a member is installed there, the snapshot is restored next to its data. Nothing has stopped yet.
-//! 2. Each server gets the [`RollbackRecord`]. Its member stops for good, its data is renamed, and it gets the new token.
-//! 3. The first member starts with the restored data. If none is installed, its server gets a permit to bootstrap alone from the snapshot.
+//! 1. The snapshot is brought to the first server. If a member is installed there, the snapshot is restored next to its
+//!    data. Nothing has stopped yet.
+//! 2. Each server gets the [`RollbackRecord`]. Its member is stopped permanently, its data is renamed, and it gets the
+//!    new token.
+//! 3. The first member starts with the restored data. If none is installed, its server gets a permit to bootstrap alone
+//!    from the snapshot.
 //!
-//! The other members join. Once a server has data under the new token, a later attempt restores nothing, and accepts only the recorded snapshot.
+//! The other members join. Once a server has data under the new token, a later attempt restores nothing, and accepts
+//! only the recorded snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,27 +21,26 @@ use super::recovery::{ObservedServer, REVISION_BUMP, RecoveryRefusal, ServerCont
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
 const INITIAL_WAL_BYTES: u64 = 128_000_000;
 
-/// The rollback that the user asks for.
+/// The rollback that the user requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RollbackRequest {
-    /// The token of the cluster that is given up.
+    /// The token of the cluster that the rollback discards.
     pub old_token: String,
     /// The token of the new cluster.
     pub new_token: String,
-    /// The servers that are said to be gone for good.
+    /// The servers that the user declares permanently lost.
     pub lost_servers: BTreeSet<String>,
     pub snapshot: SnapshotInfo,
-    /// A revision that the old cluster has had, by its state.
+    /// A revision that the old cluster has reached, according to its Terraform state.
     pub revision_in_state: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotInfo {
     pub sha256: String,
-    /// In bytes.
     pub size_bytes: u64,
     pub revision: i64,
-    /// The oldest minor version of etcd that reads it, if the snapshot says.
+    /// The oldest minor version of etcd that can read the snapshot, if the snapshot records it.
     pub min_minor_version: Option<u64>,
 }
 
@@ -47,31 +51,31 @@ pub struct RollbackRecord {
     pub token: String,
     /// The snapshot's checksum.
     pub snapshot_sha256: String,
-    /// The highest revision that the old cluster is known to have had. Its data can't be asked after the rename.
+    /// The highest revision that the old cluster is known to have had. It is recorded because the old data can't be
+    /// queried after the rename.
     pub old_revision: i64,
     /// The server on which the new cluster begins.
     pub first_server: String,
 }
 
-/// A member's program and options, as its server has them.
+/// The etcd version and the quota of the member that is installed on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstalledMember {
     pub minor_version: u64,
-    /// In bytes.
     pub quota_bytes: u64,
 }
 
-/// What a rollback needs to know of a reached server, beyond what a recovery does.
+/// What a rollback needs to know about a reachable server, beyond what a recovery needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RollbackServerFacts {
-    /// `None` if no member could start there without its own apply.
+    /// The member that is installed on the server; `None` if no member could start there without its own apply.
     pub installed: Option<InstalledMember>,
-    /// The bytes that are free for its data.
+    /// The free space for the member's data, in bytes.
     pub free_bytes: Option<u64>,
     /// The revision in the database of a stopped member.
     pub stopped_member_revision: Option<i64>,
     pub record: Option<RollbackRecord>,
-    /// The server has new addresses, and a machine at the old ones has data of the old cluster.
+    /// Whether the server has new addresses, and a machine at the old ones still has data of the old cluster.
     pub old_machine_has_data: bool,
 }
 
@@ -85,9 +89,9 @@ pub struct ObservedServers {
 /// How the first member of the new cluster gets its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstMemberStatus {
-    /// It is installed. The rollback restores the snapshot, and starts it.
+    /// The member is already installed. The rollback restores the snapshot, and starts the member.
     AlreadyInstalled,
-    /// Its own apply installs it, and restores the snapshot.
+    /// The member is not installed yet. Its own apply installs it, and restores the snapshot.
     NotYetInstalled,
     /// An earlier attempt has restored the snapshot.
     AlreadyRestored,
@@ -95,7 +99,7 @@ pub enum FirstMemberStatus {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RollbackSteps {
-    /// The servers whose members stop for good.
+    /// The servers whose members are stopped permanently.
     pub servers_to_stop: BTreeSet<String>,
     pub first_member: FirstMemberStatus,
     pub record: RollbackRecord,
@@ -110,7 +114,7 @@ impl RollbackRecord {
 
 type RefusalsByServer = BTreeMap<String, Vec<RecoveryRefusal>>;
 
-/// A server that was reached, and may take part.
+/// A reachable server that may take part in the rollback.
 struct ReachableServer<'a> {
     name: &'a String,
     contents: &'a ServerContents,
@@ -126,7 +130,7 @@ impl ReachableServer<'_> {
         self.facts.record.as_ref().filter(|record| record.token == token)
     }
 
-    /// Its installation, unless more than its data keeps the member from starting.
+    /// The installed member, unless something other than damaged data keeps it from starting.
     fn startable_member(&self) -> Option<InstalledMember> {
         let starts = matches!(
             self.contents.member.start_failure,
@@ -139,17 +143,18 @@ impl ReachableServer<'_> {
 /// Decides the steps of a rollback.
 ///
 /// # Errors
-/// The reasons against it, for each server.
+///
+/// The reasons for refusing the rollback, for each server.
 pub fn decide_rollback(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
 ) -> Result<RollbackSteps, RefusalsByServer> {
     let (mut refused, mut reached, none) = (RefusalsByServer::new(), Vec::new(), RollbackServerFacts::default());
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
-    for (name, seen) in &observed.servers {
+    for (name, observation) in &observed.servers {
         let facts = observed.facts.get(name).unwrap_or(&none);
         match check_member_may_be_stopped(
-            seen,
+            observation,
             rollback.lost_servers.contains(name),
             [&rollback.old_token, &rollback.new_token],
         ) {
@@ -200,8 +205,12 @@ fn steps_for_new_rollback(
         }
     }
     let first = all.iter().min_by_key(|one| {
-        let sight = &one.contents.member;
-        (one.startable_member().is_none(), !sight.has_leader, !sight.is_running)
+        let member_observation = &one.contents.member;
+        (
+            one.startable_member().is_none(),
+            !member_observation.has_leader,
+            !member_observation.is_running,
+        )
     })?;
     if let Some(InstalledMember {
         minor_version,
@@ -250,7 +259,7 @@ fn steps_for_new_rollback(
     })
 }
 
-/// `begun` have data of the new cluster.
+/// The steps that continue an interrupted rollback. `begun` are the servers that already have data of the new cluster.
 fn steps_for_resumed_rollback(
     rollback: &RollbackRequest,
     begun: &[&ReachableServer],

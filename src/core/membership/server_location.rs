@@ -1,19 +1,20 @@
-//! Which machine answers for which server of a cluster's map, judged before anything is written on any of them. A name belongs to the
-//! machine that holds its member: if an address leads to another machine, every view with that address is wrong.
+//! Checks that each server's addresses lead to the right machine, before anything is written on any server. A name
+//! belongs to the machine that holds its member: if an address leads to another machine, every view with that address
+//! is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// A server of the map, with the machine that answered for it.
+/// A configured server, with the machine that responded at its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocatedServer {
     pub network: String,
     pub private_address: IpAddr,
     pub public_address: Option<IpAddr>,
-    /// Whether it is new in the map, or its place in it changed.
+    /// Whether the server is new in `servers`, or its location there has changed.
     pub is_new_or_moved: bool,
-    /// The machine that answered; `None` if none did.
+    /// The machine that responded at the server's address; `None` if none did.
     pub machine: Option<MachineIdentity>,
 }
 
@@ -21,35 +22,35 @@ pub struct LocatedServer {
 pub struct MachineIdentity {
     /// An ID that is unique among running machines. `None` if it could not be read.
     pub system_id: Option<String>,
-    /// The name of the member of this cluster that its files are of.
+    /// The name of this cluster's member whose files are on the machine, if any.
     pub member_name: Option<String>,
-    /// The token of another cluster of the same name.
+    /// The token on the machine, if it belongs to another cluster of the same name.
     pub other_cluster_token: Option<String>,
-    /// The addresses on its interfaces; empty if they could not be read.
+    /// The addresses on the machine's interfaces; empty if they could not be read.
     pub interface_addresses: BTreeSet<IpAddr>,
 }
 
-/// Why the machine that answered for a server is not the right one, or an address is not that server's.
+/// Why the machine that responded for a server is not the right one, or an address is not that server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocationError {
-    /// The machine holds the member of another name.
+    /// The machine holds the member of the named other server.
     HoldsOtherMember(String),
-    /// The machine holds the member of another name, and so does that server's own machine.
+    /// The machine is a copy of the named server's machine: both hold that server's member.
     CopyOfOtherServer(String),
     /// The machine belongs to another cluster of the same name.
     OtherCluster(String),
-    /// The same machine answers for another server.
+    /// One machine responds both for this server and for the named other one.
     SameMachineAsOtherServer(String),
     /// The machine does not have the private address, and the machine of another server does.
     PrivateAddressOnOtherServer(IpAddr, String),
     /// The machine does not have the public address, and the machine of another server does.
     PublicAddressOnOtherServer(IpAddr, String),
-    /// The member of another server answers at the public address.
+    /// The member of the named other server responds at this server's public address.
     OtherMemberResponds(IpAddr, String),
 }
 
 impl LocationError {
-    /// A stable name for what is wrong.
+    /// A stable identifier for this kind of error.
     pub fn code(&self) -> &'static str {
         match self {
             Self::HoldsOtherMember(_) => "other-member",
@@ -92,7 +93,8 @@ impl fmt::Display for LocationError {
     }
 }
 
-/// The problems, by server name. Servers that did not answer are not judged.
+/// The servers whose addresses lead to the wrong machine, each with its errors. Servers that did not respond are not
+/// checked.
 pub fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) -> BTreeMap<String, Vec<LocationError>> {
     let judged = servers.iter().map(|(name, server)| {
         let wrong = server
@@ -152,7 +154,7 @@ fn errors_for_server(
             other.clone(),
         ));
     }
-    // A server that has the address by its own account passes connections on to those behind it.
+    // A server that is itself configured with the address forwards connections to the servers behind it.
     if let Some(public) = server.public_address.filter(lacks)
         && let Some((other, ..)) = others().find(|(_, there, machine)| {
             machine.interface_addresses.contains(&public.to_canonical())
@@ -165,7 +167,7 @@ fn errors_for_server(
     wrong
 }
 
-/// The server of the map at whose machine another name's machine is; `None` if it is a machine of its own.
+/// The name of the configured server that is on this machine, by its system ID; `None` if there is none.
 pub fn server_on_same_machine<'s>(
     machine: &MachineIdentity,
     servers: &'s BTreeMap<String, LocatedServer>,
@@ -188,7 +190,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// A server with a machine that is called `system`, and on which `member` lies.
+    /// A server whose machine has the system ID `system`, and holds the files of `member`.
     fn server(
         network: &str,
         private: &str,
@@ -351,13 +353,14 @@ mod tests {
             machine.other_cluster_token = Some("another".to_owned());
         }
         assert_eq!(error_codes(&twice), [named("a2", "other-cluster")]);
-        // Where it always was, the member's own look says what to do.
+        // For a server that has not moved, the member's own observation gives the advice.
         twice[1].1.is_new_or_moved = false;
         assert_eq!(error_codes(&twice), []);
     }
 
     proptest! {
-        /// Names moved around among machines that hold members: each that is at another one's machine is named, and no other.
+        /// If names are shuffled among machines that hold members, exactly the servers that end up on another one's
+        /// machine are reported.
         #[test]
         fn exactly_the_servers_on_a_wrong_machine_are_reported(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), unidentified in 0usize..7) {
             let servers: BTreeMap<String, LocatedServer> = places

@@ -1,67 +1,67 @@
-//! Whether a server may leave the map of servers of a cluster that was founded. Its lines leave the other servers' hosts files with it,
-//! so its member must have left before.
+//! Decides whether a server may be removed from `servers` of a bootstrapped cluster. Its lines are removed from the
+//! other servers' hosts files too, so its member must have left first.
 
 use std::fmt;
 
-/// A server that is to leave the map.
+/// A server that is to be removed from the cluster's `servers`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerToRemove {
-    /// Its observed state; `None` if it is unreachable.
+    /// What is on the server; `None` if it is unreachable.
     pub contents: Option<ServerContents>,
-    /// Whether the cluster lists its member.
+    /// Whether the server's member is in the member list.
     pub list_status: MemberListing,
 }
 
-/// The observed state of a reachable server.
+/// What a reachable server that is to be removed still has of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerContents {
     pub member_is_running: bool,
-    /// Where its member's data is.
+    /// The directory that holds the member's data, if the server has any.
     pub member_data_dir: Option<String>,
-    /// The other name under which the same machine stays in the map.
+    /// The other name under which the same machine stays in `servers`, if any.
     pub stays_under_name: Option<String>,
 }
 
 /// Whether a member is in a member list that a quorum confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberListing {
-    /// It has the member, with this ID.
+    /// The member list has the member, with this ID.
     ListedWithId(u64),
-    /// It does not have it.
+    /// The member list does not have the member.
     NotListed,
-    /// No quorum answered.
+    /// No quorum responded, so it is unknown whether the member is listed.
     Unknown,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerRemovalDecision {
-    /// Stop the leftover member and set its data aside: it is no longer in the member list. Only under the cluster's lock, after another look at the
-    /// list: another run may add the member again.
+    /// Stop the leftover member and move its data aside, since it is no longer in the member list. This needs the
+    /// cluster's lock and another query of the list, because another run may add the member again.
     StopAndMoveDataAside,
     /// Remove the cluster's files, unless a member appears there after all.
     CleanUpIfEmpty,
-    /// The machine stays in the map under another name: nothing is taken away.
+    /// The machine stays in `servers` under this other name, so nothing is removed from it.
     StaysUnderOtherName(String),
-    /// It was not reached, and its member is no longer the cluster's: it is left as it is.
+    /// The server is unreachable, and its member is no longer in the member list, so the server is left as it is.
     SkipUnreachable,
-    /// Nothing may be changed on any server.
+    /// The removal is refused, and nothing may be changed on any server.
     Refuse(ServerRemovalRefusal),
 }
 
-/// Why a server may not leave the map.
+/// Why a server may not be removed from the cluster's `servers`.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "server-removal-")]
 pub enum ServerRemovalRefusal {
-    /// The cluster lists its member.
+    /// The member list still has the server's member, with this ID.
     #[strum(serialize = "member-listed")]
     MemberStillListed(u64),
-    /// Its member runs, and no quorum says whether the cluster lists it.
+    /// The server's member runs, and no quorum can confirm that it was removed from the member list.
     #[strum(serialize = "member-running")]
     MemberStillRunning,
-    /// It holds data, and no quorum says whether the cluster lists its member.
+    /// The server holds member data at this path, and no quorum can confirm that its member was removed.
     #[strum(serialize = "holds-data")]
     HasMemberData(String),
-    /// It was not reached, and no quorum says whether the cluster lists its member.
+    /// The server is unreachable, and no quorum can confirm that its member was removed.
     #[strum(serialize = "unreached")]
     UnreachableWithoutQuorum,
 }
@@ -83,7 +83,7 @@ impl fmt::Display for ServerRemovalRefusal {
     }
 }
 
-/// Decides about a server that is to leave the map of a founded cluster.
+/// Decides what happens to a server that is removed from `servers` of a bootstrapped cluster.
 pub fn decide_server_removal(leaving: &ServerToRemove) -> ServerRemovalDecision {
     let there = leaving.contents.as_ref();
     if let MemberListing::ListedWithId(id) = leaving.list_status {
@@ -142,7 +142,7 @@ mod tests {
             if leaving.list_status == MemberListing::Unknown && holds && !stays {
                 prop_assert!(matches!(decision, ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }
-            // A machine that stays under another name is never cleared.
+            // A machine that stays under another name is never cleaned up.
             if stays {
                 prop_assert!(matches!(decision, ServerRemovalDecision::StaysUnderOtherName(_) | ServerRemovalDecision::Refuse(_)), "{decision:?}");
             }

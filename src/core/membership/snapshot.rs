@@ -1,9 +1,9 @@
-//! Which member a snapshot is taken from, and which snapshots stay.
+//! Decides which member a snapshot is taken from, and which snapshots are kept.
 
 use std::fmt;
 use std::time::Duration;
 
-/// How far a member may lag behind the newest entry that anybody knows of: a moment's work.
+/// How many log entries a member may lag behind the most advanced one, and still count as caught up.
 const MAX_LAG_ENTRIES: u64 = 5000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,9 +12,9 @@ pub struct SnapshotCandidate {
     pub has_leader: bool,
     pub is_leader: bool,
     pub is_voter: bool,
-    /// Whether an alarm, or a comparison with the others, says that its data is corrupt.
+    /// Whether an alarm, or a comparison with the others, shows that the member's data is corrupt.
     pub is_corrupt: bool,
-    /// The newest entry that it has applied.
+    /// The index of the newest log entry that the member has applied.
     pub applied_index: u64,
 }
 
@@ -23,12 +23,12 @@ pub struct SnapshotCandidate {
 pub enum SnapshotRefusal {
     #[strum(serialize = "no-member-answers")]
     NoMemberResponds,
-    /// No member that answers knows a leader, so their data may be stale.
+    /// None of these responding members knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
-    /// All that answer have corrupt data.
+    /// All responding members, which are named here, have corrupt data.
     #[strum(serialize = "corrupt")]
     AllMembersCorrupt(Vec<String>),
-    /// The one that was asked for does not answer.
+    /// The member that the user named does not respond.
     #[strum(serialize = "member-unresponsive")]
     RequestedMemberUnresponsive(String),
 }
@@ -59,18 +59,19 @@ impl fmt::Display for SnapshotRefusal {
     }
 }
 
-/// Chooses: a voter that has caught up and does not lead, since the leader has most to do. A member that the user names is taken without these
-/// checks.
+/// Chooses the member to take a snapshot from: a voter that has caught up and does not lead, since the leader has the
+/// most work. A member that the user names is taken without these checks.
 ///
 /// # Errors
+///
 /// If no member's data can be trusted to be current.
 pub fn choose_snapshot_member<'c>(
     candidates: &'c [SnapshotCandidate],
-    wanted: Option<&str>,
+    desired: Option<&str>,
 ) -> Result<&'c SnapshotCandidate, SnapshotRefusal> {
-    if let Some(wanted) = wanted {
-        let found = candidates.iter().find(|one| one.name == wanted);
-        return found.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(wanted.to_owned()));
+    if let Some(desired) = desired {
+        let found = candidates.iter().find(|one| one.name == desired);
+        return found.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(desired.to_owned()));
     }
     let names = || candidates.iter().map(|one| one.name.clone()).collect();
     if candidates.is_empty() {
@@ -88,7 +89,7 @@ pub fn choose_snapshot_member<'c>(
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
 }
 
-/// Which snapshots stay. A snapshot is deleted if either limit says so.
+/// The limits on how many snapshots are kept, and for how long. A snapshot is deleted if it exceeds either limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     pub max_count: Option<usize>,
@@ -96,7 +97,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The snapshots to delete, of these with their ages, the oldest first. The newest one always stays.
+    /// The snapshots that exceed the limits, out of a list with their ages that has the oldest first. The newest
+    /// snapshot is always kept.
     pub fn snapshots_to_delete<T>(self, oldest_first: Vec<(Duration, T)>) -> Vec<T> {
         let newer = (1..oldest_first.len()).rev();
         let goes = |newer, age| {
@@ -163,9 +165,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_member_that_may_be_old_or_corrupt_is_never_chosen(
-            seen in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
+            observation in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
         ) {
-            let all: Vec<SnapshotCandidate> = seen.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotCandidate {
+            let all: Vec<SnapshotCandidate> = observation.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotCandidate {
                 name: format!("s{at}"), has_leader, is_leader: leads && has_leader, is_voter, is_corrupt, applied_index,
             }).collect();
             let fit = all.iter().any(|one| one.has_leader && !one.is_corrupt);

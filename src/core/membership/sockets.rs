@@ -1,25 +1,25 @@
-//! Established connections between members, as the two ends show them: by which address a peer comes, which a NAT may
-//! make another one than it is dialled at.
+//! Finds the source address of a peer's connections, from the open TCP sockets at both ends. Behind a NAT, it can
+//! differ from the address at which the peer is dialed.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Whether a machine of this `uname -m` writes the highest byte first.
+/// Whether a machine with this architecture, as `uname -m` prints it, is big-endian.
 pub fn is_big_endian(machine: &str) -> bool {
     matches!(machine, "s390x" | "ppc64" | "mips" | "mips64")
 }
 
-/// One established connection, seen from one end.
+/// One open TCP connection, as one of its ends lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Socket {
-    /// The end that looks.
+    /// The address and port on the machine that lists the socket.
     pub local: SocketAddr,
     pub remote: SocketAddr,
 }
 
 impl Socket {
-    /// From `<local> <remote>` as `ss -n` writes them, or as `/proc/net/tcp` and `/proc/net/tcp6` do: 32-bit words in hexadecimal, each in
-    /// the byte order of the machine.
+    /// Parses `<local> <remote>` as `ss -n` writes them, or as `/proc/net/tcp` and `/proc/net/tcp6` do: 32-bit words in
+    /// hexadecimal, each in the byte order of the machine.
     pub fn parse(text: &str, big_endian: bool) -> Option<Self> {
         let (local, remote) = text.split_once(' ')?;
         Some(Self {
@@ -54,7 +54,8 @@ fn parse_socket_address(text: &str, big_endian: bool) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.to_canonical(), port))
 }
 
-/// `10.0.0.11:2380`, `[2001:db8::1]:2380`, `[fe80::1]%eth0:2380` or `[fe80::1%eth0]:2380`.
+/// Parses an address and port as `ss` prints them: `10.0.0.11:2380`, `[2001:db8::1]:2380`, `[fe80::1]%eth0:2380` or
+/// `[fe80::1%eth0]:2380`.
 fn parse_ss_address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.rsplit_once(':')?;
     let address = address.split('%').next()?;
@@ -62,9 +63,9 @@ fn parse_ss_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.to_canonical(), port.parse().ok()?))
 }
 
-/// The address by which the connections of one member come to another. `outgoing` are its connections to that one;
-/// `incoming` those that reached that one's peer port; `expected` is the address by which that one would dial it; `others`
-/// are the addresses of the other members, by which it can't be told.
+/// The source address that one member's connections have when they arrive at a peer. `outgoing` are the member's
+/// connections to the peer, and `incoming` those that reached the peer's port. `expected` is the address at which the
+/// peer would dial the member. `others` are the addresses of the other members, which can't identify this one.
 pub fn observed_source_address(
     outgoing: &[Socket],
     incoming: &[Socket],
@@ -94,8 +95,8 @@ mod tests {
 
     #[test]
     fn the_proc_net_tcp_format_is_parsed() {
-        let seen = Socket::parse("0B00000A:D431 1571CBCB:094C", false).unwrap();
-        assert_eq!(seen, socket("10.0.0.11:54321", "203.203.113.21:2380"));
+        let observation = Socket::parse("0B00000A:D431 1571CBCB:094C", false).unwrap();
+        assert_eq!(observation, socket("10.0.0.11:54321", "203.203.113.21:2380"));
         let mapped = "0000000000000000FFFF00000B00000A:094C 0000000000000000FFFF00001571CBCB:D431";
         assert_eq!(
             Socket::parse(mapped, false).unwrap(),
@@ -110,10 +111,10 @@ mod tests {
 
     #[test]
     fn the_ss_format_is_parsed() {
-        let seen = Socket::parse("10.0.0.11:2380 203.0.113.21:43210", false).unwrap();
-        assert_eq!(seen, socket("10.0.0.11:2380", "203.0.113.21:43210"));
+        let observation = Socket::parse("10.0.0.11:2380 203.0.113.21:43210", false).unwrap();
+        assert_eq!(observation, socket("10.0.0.11:2380", "203.0.113.21:43210"));
         let mapped = Socket::parse("[::ffff:10.0.0.11]:2380 [::ffff:203.0.113.21]:43210", false);
-        assert_eq!(mapped, Some(seen));
+        assert_eq!(mapped, Some(observation));
         let six = Socket::parse("[2001:db8::1]:2380 [fe80::1]%eth0:43210", false).unwrap();
         assert_eq!(six, socket("[2001:db8::1]:2380", "[fe80::1]:43210"));
         assert_eq!(

@@ -1,6 +1,6 @@
-//! A disk that is not mounted. Its data is neither there nor lost, so nothing is decided about it.
+//! A data disk that is not mounted. Its data is neither present nor lost, so nothing is decided about it.
 
-/// The reason and the way out, for every refusal that meets such a mount point.
+/// The explanation and advice for every refusal that is caused by a mount point at which nothing is mounted.
 pub fn advice(point: &str) -> String {
     format!(
         "nothing is mounted at {point}, but /etc/fstab or a mount unit expects a disk there, which may hold the member's data. Attach the disk, run \

@@ -4,34 +4,36 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::quorum;
 
-/// What a member says of the membership.
+/// What a member reports about the cluster's voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipReport {
-    /// It is a learner itself. A learner gives no list.
+    /// The member is a learner, and so returns no member list.
     IsLearner,
-    /// It has applied no entry of the log, so it was never promoted. It does not know whether it is a learner or a founder.
+    /// The member has applied no log entry, so it was never promoted. It does not know whether it is a learner or an
+    /// initial member.
     NoEntryApplied,
-    /// The voters in its list: by their servers, or by their own names if the state lacks them.
+    /// The voters in the member's own list: by their servers, or by their member names if the state lacks them.
     Voters(BTreeSet<String>),
 }
 
-/// The voters to count a quorum from. If there is any reading by which the members `with_data` are a quorum, it is that one.
+/// The set of voters from which to compute the quorum. If the reports allow any set in which the members `with_data`
+/// are a quorum, that set is returned.
 pub fn voters_for_quorum_check(
     servers: BTreeSet<String>,
     with_data: &BTreeSet<String>,
-    said: &BTreeMap<String, MembershipReport>,
+    reports: &BTreeMap<String, MembershipReport>,
 ) -> BTreeSet<String> {
-    let may_vote = |server: &String| said.get(server) != Some(&MembershipReport::IsLearner);
-    let mut lists: Vec<BTreeSet<String>> = said.values().filter_map(MembershipReport::voters).cloned().collect();
+    let may_vote = |server: &String| reports.get(server) != Some(&MembershipReport::IsLearner);
+    let mut lists: Vec<BTreeSet<String>> = reports.values().filter_map(MembershipReport::voters).cloned().collect();
     lists.sort_by_key(BTreeSet::len);
     // A member with data may have been added or promoted since a list was current.
     let since: BTreeSet<String> = with_data
         .iter()
-        .filter(|one| said.get(*one).is_none_or(|says| says.voters().is_some()))
+        .filter(|one| reports.get(*one).is_none_or(|report| report.voters().is_some()))
         .cloned()
         .collect();
-    // A member that says nothing may have a newer list, without the voters that the state lacks.
-    let is_one_silent = with_data.iter().any(|one| !said.contains_key(one));
+    // A member that reports nothing may have a newer list, without the voters that the state lacks.
+    let is_one_silent = with_data.iter().any(|one| !reports.contains_key(one));
     let shrunk = lists
         .iter()
         .filter(|_| is_one_silent)
@@ -76,11 +78,11 @@ mod tests {
             ("ac", lists("abcde"), lists("abcde"), "abcde"),
             ("ac", lists("abcde"), None, "ac"),
         ] {
-            let said = [("a", a), ("c", c)]
+            let reports = [("a", a), ("c", c)]
                 .into_iter()
-                .filter_map(|(name, says)| Some((name.to_owned(), says?)));
+                .filter_map(|(name, report)| Some((name.to_owned(), report?)));
             assert_eq!(
-                voters_for_quorum_check(set(servers), &set("ac"), &said.collect()),
+                voters_for_quorum_check(set(servers), &set("ac"), &reports.collect()),
                 set(voters)
             );
         }

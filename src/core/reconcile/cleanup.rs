@@ -1,4 +1,4 @@
-//! A cluster is taken off its servers.
+//! Cleanup: removes a cluster's files from its servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,13 @@ use async_trait::async_trait;
 
 use super::turn::TurnTimeout;
 
-/// Observes and clears the servers that the state lists for a cluster.
+/// Observes the servers that Terraform's state lists for a cluster, and removes the cluster's files from them.
 #[async_trait]
 pub trait CleanupBackend: Sync {
-    /// Whether the cluster was founded. `None` if the servers that were reached don't say.
+    /// Whether the cluster was bootstrapped. Returns `None` if the reachable servers don't show it either way.
     async fn is_bootstrapped(&self) -> Option<bool>;
-    /// Takes away what the cluster has on these servers.
+    /// Removes the cluster's files from these servers, and returns the result for each. `members` says how to treat a
+    /// member that is still on a server.
     async fn clean_up(
         &self,
         servers: &BTreeSet<String>,
@@ -23,59 +24,64 @@ pub trait CleanupBackend: Sync {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFailure {
     pub cause: FailureCause,
-    /// The reason, for the user.
+    /// The reason for the failure, as shown to the user.
     pub message: String,
 }
 
-/// How far a step came that failed.
+/// Whether a step failed before, during or after the connection to its server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureCause {
-    /// The server was not reached. Nothing was done there.
+    /// The server was unreachable, so nothing was done on it.
     Unreachable,
-    /// The connection was lost. The step was done, or it was not.
+    /// The connection was lost during the step, so it is unknown whether the step took effect.
     ConnectionLost,
-    /// The server was reached, and the step failed there; or the provider can't connect to any server.
+    /// The step failed on a server that was reachable, or the provider can't connect to any server at all.
     StepFailed,
 }
 
 impl FailureCause {
-    /// Whether the server was not reached, or no longer.
+    /// Whether the server was unreachable, or the connection to it was lost.
     pub(super) fn is_connection_failure(self) -> bool {
         self != Self::StepFailed
     }
 }
 
-/// How to treat a member on a server that is cleared.
+/// How a cleanup treats a member that is still on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeftoverMemberPolicy {
-    /// The server is left as it is if its member runs or holds data: it is a member of a cluster that was founded, and that stays.
+    /// Leave the server unchanged if its member is running or has data, because that member belongs to a bootstrapped
+    /// cluster that continues to exist.
     RefuseIfRunningOrHasData,
-    /// The server is left as it is if its member runs, and an object has that: it is a member of a cluster that was founded.
+    /// Leave the server unchanged if its member is running and a Terraform object owns it, because that member belongs
+    /// to a bootstrapped cluster.
     RefuseIfRunning,
-    /// The member is stopped, and its data kept aside.
+    /// Stop the member, and move its data aside.
     StopAndMoveDataAside,
 }
 
+/// What the cleanup of one server did, and what it left in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CleanupReport {
-    /// A member of the cluster runs, and was to be left as it is.
+    /// Whether the cleanup left the server unchanged because a member of the cluster is running on it.
     pub member_is_running: bool,
-    /// Its data, which was to be left as it is.
+    /// The location of a member's data, if the cleanup left the server unchanged because of that data.
     pub retained_data_dir: Option<String>,
-    /// The token of another cluster of this name, which was left alone.
+    /// The token of another cluster with the same name that is on the server. The cleanup did not touch that cluster's
+    /// files.
     pub other_cluster_token: Option<String>,
-    /// The member of another server that the files there are of, which were left alone.
+    /// The name of another server's member, if the files on this server belong to that member. The cleanup did not
+    /// touch them.
     pub other_member_name: Option<String>,
-    /// Where data was kept.
+    /// The path at which the cleanup kept the member's data, if it kept any.
     pub kept_data_dir: Option<String>,
-    /// The mounts below the folders to delete. If there are any, this step changed nothing.
+    /// The mounts below the directories that the cleanup would delete. If there are any, the cleanup changed nothing.
     pub blocking_mounts: Vec<String>,
-    /// A mount point for the data at which nothing is mounted. This step changed nothing then.
+    /// The mount point for the data, if nothing is mounted there. In that case the cleanup changed nothing.
     pub missing_mount: Option<String>,
 }
 
 impl CleanupReport {
-    /// Whether the server was left as it is, and is still the cluster's.
+    /// Whether the cleanup left the server unchanged, so that it still belongs to the cluster.
     fn is_still_in_cluster(&self) -> bool {
         self.member_is_running
             || self.retained_data_dir.is_some()
@@ -83,26 +89,26 @@ impl CleanupReport {
             || self.missing_mount.is_some()
     }
 
-    /// Whether nothing of the cluster is left there.
+    /// Whether nothing of the cluster is left on the server.
     pub fn is_fully_cleaned(&self) -> bool {
         !self.is_still_in_cluster() && self.other_cluster_token.is_none() && self.other_member_name.is_none()
     }
 }
 
-/// The outcome for a server that was to be cleared.
+/// The outcome of trying to clean up one server.
 #[derive(Clone, Debug)]
 pub enum CleanupOutcome {
-    /// It was cleared, as far as this says.
+    /// The cleanup ran on the server. The report says what it removed and what it left in place.
     Ran(CleanupReport),
-    /// It was not reached, and is left as it is.
+    /// The server was unreachable, and keeps the cluster's files. The text is the reason.
     Unreachable(String),
     Failed(String),
-    /// The leftover member there was not touched.
+    /// The cleanup of the server was skipped, so its leftover member was not touched.
     Skipped(CleanupSkipReason),
 }
 
 impl CleanupOutcome {
-    /// Whether the server is still the cluster's.
+    /// Whether the server still belongs to the cluster after the attempted cleanup.
     fn is_still_in_cluster(&self) -> bool {
         match self {
             Self::Ran(cleared) => cleared.is_still_in_cluster(),
@@ -112,32 +118,33 @@ impl CleanupOutcome {
     }
 }
 
-/// Those of the servers that are still the cluster's.
+/// Returns the names of the servers that still belong to the cluster after their attempted cleanup.
 pub fn servers_still_in_cluster(left: &[(String, CleanupOutcome)]) -> BTreeSet<String> {
     let remaining = left.iter().filter(|(_, left)| left.is_still_in_cluster());
     remaining.map(|(name, _)| name.clone()).collect()
 }
 
-/// Why what is left of a member was not touched.
+/// Why the cleanup skipped a server that has a leftover member.
 #[derive(Clone, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "server-removal-")]
 pub enum CleanupSkipReason {
     #[error("no quorum of the cluster answers anymore")]
     NoQuorum,
-    /// The turn did not come.
+    /// The deadline passed during the wait for the turn to change the cluster.
     #[error(transparent)]
     #[strum(serialize = "turn-timeout")]
     TurnTimedOut(TurnTimeout),
     #[error("{0}")]
     #[strum(serialize = "lock-failed")]
     LockFailed(String),
-    /// The member list has the server again.
+    /// The server's member is in the member list again, because another run added it.
     #[error("a different Terraform run has added the server's member to the cluster again")]
     #[strum(serialize = "listed-again")]
     MemberAddedAgain,
 }
 
-/// Takes the cluster off all of its servers.
+/// Removes the cluster's files from all of its servers, and returns the outcome for each. Running members are stopped
+/// only if the cluster was never bootstrapped.
 pub async fn clean_up_all_servers<C: CleanupBackend>(
     backend: &C,
     servers: &BTreeSet<String>,
@@ -149,7 +156,7 @@ pub async fn clean_up_all_servers<C: CleanupBackend>(
     clean_up_servers(backend, servers, members).await
 }
 
-/// Takes the cluster off some of its servers.
+/// Removes the cluster's files from the given servers, and returns the outcome for each.
 pub(super) async fn clean_up_servers<C: CleanupBackend>(
     backend: &C,
     servers: &BTreeSet<String>,

@@ -1,5 +1,5 @@
-//! The servers of a cluster get their views and, if it is new, the right to found it. All servers are observed, and everything is decided,
-//! before the first one is written to.
+//! Reconciles a cluster: writes each server's view of its peers and, for a new cluster, the bootstrap permits. All
+//! servers are observed, and everything is decided, before the first server is written to.
 
 mod address_changes;
 mod decide;
@@ -22,58 +22,66 @@ use crate::core::membership::rerouting::NewPathTest;
 use crate::core::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
 use crate::core::membership::server_removal::{self, ServerRemovalDecision};
 
-/// Performs the steps, on all servers at once. Its [`EtcdAdmin`] asks the cluster as it was, and may need a certificate from [`Backend::observe`].
+/// Performs the steps of creating or updating a cluster, on all servers at once. Its [`EtcdAdmin`] queries the cluster
+/// as it was before the change, and may need a certificate from [`Backend::observe`].
 #[async_trait]
 pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
-    /// The answers of all servers.
+    /// The raw results of observing all servers.
     type Observations: Send + Sync;
-    /// A snapshot that a cluster is founded from.
+    /// A snapshot to bootstrap the cluster from.
     type Snapshot: Send + Sync;
 
-    /// Reads the snapshot that the cluster is to be founded from. `None` if it is to be founded empty. An error says why it can't be used.
+    /// Reads the snapshot to bootstrap the cluster from. Returns `None` if the cluster is to start empty. An error says
+    /// why the snapshot can't be used.
     async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
-    /// Observes all servers, also those that leave. The servers of [`ClusterChange::new_or_moved_servers`] and [`ClusterChange::servers_with_new_peer_port`] listen for the preflight from now on.
+    /// Observes all servers, including those in `leave`, which are being removed. Also starts the preflight's test
+    /// listeners on the servers of [`ClusterChange::new_or_moved_servers`] and
+    /// [`ClusterChange::servers_with_new_peer_port`].
     async fn observe(&self, leave: &BTreeSet<String>) -> Self::Observations;
-    /// Extracts the facts that the decisions need.
-    fn observed_fleet(&self, look: &Self::Observations) -> ObservedFleet;
-    /// Asks whether the member of another server answers at the new public address of one that moved.
+    /// Extracts the facts that the decisions need from the raw observations of the servers.
+    fn observed_fleet(&self, observations: &Self::Observations) -> ObservedFleet;
+    /// Returns the moved servers at whose new public address the member of a different server responds.
     async fn find_misdirected_addresses(
         &self,
-        look: &Self::Observations,
+        observations: &Self::Observations,
         staying: &ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>>;
-    /// Observes these servers at the addresses that the state has of them. It leaves out one whose new machine turns out to have the data too.
+    /// Observes these servers at their previous addresses, which are in Terraform's state. The result omits a server
+    /// whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> ObservationsByServer;
-    /// Dials the pairs whose addresses change, and returns those whose old path works. The preflight has the pairs of the servers in `empty`.
-    async fn probe_new_paths(&self, look: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPathTest>;
-    /// Tries the network between the servers, and the disks of those that are `fresh`.
-    async fn preflight(&self, look: &Self::Observations, fresh: &BTreeSet<String>) -> PreflightMeasurements;
-    /// Removes the previous member of a server of [`ClusterChange::readdressed_k3s_servers`]. The default is for backends that renew none.
+    /// Dials each pair of servers whose address changes, and returns the results for the pairs whose old path works.
+    /// Pairs with a server in `empty` are left to the preflight.
+    async fn probe_new_paths(&self, observations: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPathTest>;
+    /// Tests the network between the servers, and the disks of the servers in `fresh`.
+    async fn preflight(&self, observations: &Self::Observations, fresh: &BTreeSet<String>) -> PreflightMeasurements;
+    /// Removes the previous member of a server in [`ClusterChange::readdressed_k3s_servers`] from the member list. The
+    /// default fails, and is for backends that never have such servers.
     async fn remove_old_member(&self, _survey: &Self::Survey, id: u64) -> Result<(), String> {
         Err(format!("the member {id:x} has a name, and needs no other address"))
     }
-    /// Runs checks of the backend's own, last before the first write. Returns whether they pass. The backend keeps the reasons.
+    /// Runs the backend's own checks, immediately before the first write. Returns whether they pass. The backend keeps
+    /// the reasons for a failure.
     async fn run_final_checks(&self) -> bool {
         true
     }
-    /// Ends what listens for the preflight.
-    async fn stop_preflight_listeners(&self, look: &Self::Observations);
-    /// Brings the snapshot to all servers. Returns those that it could not be brought to.
+    /// Stops the test listeners that were started on the servers for the preflight.
+    async fn stop_preflight_listeners(&self, observations: &Self::Observations);
+    /// Uploads the snapshot to all servers. Returns the servers on which the upload failed, each with the reason.
     async fn upload_snapshot(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
-    /// Writes the view of each server, with the right to found the cluster if there is one. Ends what listens for the preflight, if the
-    /// servers were observed.
+    /// Writes each server's view of its peers, and the bootstrap permit if `permit` is given. Also stops the
+    /// preflight's listeners, if the servers were observed.
     async fn write_views_and_permits(
         &self,
-        look: Option<&Self::Observations>,
+        observations: Option<&Self::Observations>,
         permit: Option<BootstrapPermit<'_, Self::Snapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>>;
 }
 
-/// The right to found the cluster.
+/// The one-time permission for servers to bootstrap the cluster.
 pub struct BootstrapPermit<'a, S> {
-    /// The servers that get it: all for etcd, one for k3s.
+    /// The servers that get the permit: all servers for etcd, and one for k3s.
     pub initial_members: &'a BTreeSet<String>,
-    /// The snapshot to found it from.
+    /// The snapshot to bootstrap the cluster from, or `None` for an empty cluster.
     pub snapshot: Option<&'a S>,
 }
 
@@ -87,16 +95,17 @@ impl<S> Copy for BootstrapPermit<'_, S> {}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedClusterServer {
-    /// For the decision on founding.
+    /// The token, permit and data that the server has, which the bootstrap decision needs.
     pub contents: ServerContents,
     pub member_is_running: bool,
     pub machine: MachineIdentity,
-    /// Where data of a previous cluster of this name is, which was set aside.
+    /// The paths to which data of a previous cluster with this name was moved aside.
     pub moved_aside_data_dirs: Vec<String>,
 }
 
 impl ObservedClusterServer {
-    /// Files of another cluster of the same name are no member's of the one with this token.
+    /// If the server's token is not `own`, marks the server as part of another cluster with the same name, so that its
+    /// files don't count as a member of this cluster.
     pub fn flag_foreign_token(&mut self, own: &str) {
         if let Some(other) = self.contents.cluster_token.as_ref().filter(|token| *token != own) {
             self.contents.has_bootstrapped_marker = false;
@@ -109,97 +118,100 @@ impl ObservedClusterServer {
 /// The observed state of each server, or why it could not be observed.
 pub type ObservationsByServer = BTreeMap<String, Result<ObservedClusterServer, String>>;
 
-/// The addresses on the interfaces of each server that was reached.
+/// Returns the IP addresses on the network interfaces of each reachable server.
 pub fn interface_addresses(servers: &ObservationsByServer) -> BTreeMap<String, BTreeSet<IpAddr>> {
     let reached = servers
         .iter()
-        .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?)));
+        .filter_map(|(name, observation)| Some((name.clone(), observation.as_ref().ok()?)));
     reached
-        .map(|(name, seen)| (name, seen.machine.interface_addresses.clone()))
+        .map(|(name, observation)| (name, observation.machine.interface_addresses.clone()))
         .collect()
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ObservedFleet {
-    /// The servers that the cluster is to have.
+    /// The observations of the servers that the cluster is to have after the change.
     pub desired_servers: ObservationsByServer,
-    /// Those that leave it.
+    /// The observations of the servers that the change removes from the cluster.
     pub removed_servers: ObservationsByServer,
-    /// The data and permits of k3s on the servers that stay. Empty for [`ClusterKind::Etcd`].
+    /// The k3s data and permits on the desired servers. Empty for [`ClusterKind::Etcd`].
     pub k3s_servers: BTreeMap<String, k3s::ObservedServer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterKind {
-    /// etcd as a service of its own. All servers found it together.
+    /// Standalone etcd. All servers bootstrap the cluster together.
     Etcd,
-    /// k3s with etcd in it. One server founds it.
+    /// k3s with embedded etcd. One server bootstraps the cluster.
     K3s {
-        /// Whether a refresh saw that the permit is gone, and that no server has data.
+        /// Whether a refresh found that the bootstrap permit is gone and that no server has data.
         needs_new_permit: bool,
     },
-    /// k3s with a `datastore`. It has no member list.
+    /// k3s with an external `datastore`, and therefore without a member list.
     K3sWithoutEtcd,
 }
 
-/// A cluster that is to be made or changed.
+/// The planned creation or update of a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterChange {
     pub kind: ClusterKind,
     pub token: String,
-    /// The servers that it is to have. Their machines are not known yet.
+    /// The servers that the cluster is to have. Their `machine` is not filled in yet.
     pub servers: BTreeMap<String, LocatedServer>,
-    /// The cluster as the state has it. `None` if it is new.
+    /// The cluster as Terraform's state records it, or `None` if the cluster is new.
     pub prior_state: Option<PriorClusterState>,
-    /// The servers that come, or are at another place now.
+    /// The servers that are added to the cluster, or whose location has changed.
     pub new_or_moved_servers: BTreeSet<String>,
-    /// Those whose members are to listen for peers at another port.
+    /// The servers whose members are to listen for peers on a different port.
     pub servers_with_new_peer_port: BTreeSet<String>,
-    /// Whether a server that stays is to dial another one at a new address.
+    /// Whether any remaining server is to dial another one at a new address.
     pub changes_peer_addresses: bool,
-    /// The servers that stay, and that SSH reaches at another address. Their old machines may still run.
+    /// The remaining servers whose SSH address changes. Their old machines may still be running.
     pub servers_with_new_ssh_address: BTreeSet<String>,
-    /// The new machines of a k3s cluster that get another member address than the previous ones had.
+    /// The k3s servers whose replacement machine gets a different member address than the previous machine had.
     pub readdressed_k3s_servers: BTreeSet<String>,
 }
 
-/// A cluster as its state has it.
+/// A cluster as Terraform's state records it before the change.
 #[derive(Clone, Debug)]
 pub struct PriorClusterState {
     pub servers: BTreeSet<String>,
-    /// The servers that found it, as far as its state knows.
+    /// The servers that bootstrap the cluster, according to Terraform's state.
     pub initial_members: BTreeSet<String>,
-    /// Whether its state says that there never was a quorum.
+    /// Whether Terraform's state says that the cluster never had a quorum, and needs new bootstrap permits.
     pub needs_new_permits: bool,
-    /// Whether this change recovers it. Then no member list counts, and the user has accepted what is lost.
+    /// Whether this change recovers the cluster from quorum loss. If so, the member list is ignored, and the user has
+    /// accepted what is lost.
     pub is_recovering: bool,
 }
 
-/// Why the step changed nothing on any server.
+/// Why the creation or update of a cluster stopped before it changed anything on any server.
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "change-")]
 pub enum ReconcileClusterError {
     #[strum(serialize = "snapshot-unusable")]
     SnapshotUnusable(String),
-    /// Servers are at the machines or addresses of others.
+    /// The addresses of these servers lead to the machines of other servers, or are those of other servers.
     #[strum(serialize = "servers-misplaced")]
     WrongServerLocations(BTreeMap<String, Vec<LocationError>>),
-    /// The cluster can't be founded.
+    /// The cluster can't be bootstrapped. The map has the reasons for each server.
     #[strum(serialize = "founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
     #[strum(serialize = "vacating")]
     ServerRemovalRefused(BTreeMap<String, server_removal::ServerRemovalRefusal>),
-    /// The previous members of [`ClusterChange::readdressed_k3s_servers`] are still listed.
+    /// The previous members of [`ClusterChange::readdressed_k3s_servers`] could not be removed from the member list.
     #[strum(serialize = "previous-member-listed")]
     OldMembersNotRemoved(OldMemberRemovalError),
-    /// These servers get the addresses of empty machines, while their old machines run members that the quorum needs.
+    /// The change gives these servers the addresses of empty machines, while their old machines still run members that
+    /// the quorum needs.
     QuorumOnOldMachines(BTreeSet<String>),
-    /// The members of these servers don't listen yet where their peers are to dial them.
+    /// The members of these servers don't listen yet on the addresses that their peers are to dial.
     #[strum(serialize = "listeners-first")]
     NotListeningOnNewAddress(BTreeSet<String>),
-    /// A path that works is to be replaced by one that does not.
+    /// The change would replace a working network path between two servers with one that does not work.
     NewPathClosed(PreflightReport),
-    /// The preflight refuses: see [`ClusterOutcome::preflight_report`] and [`Backend::run_final_checks`].
+    /// The preflight checks failed. The reasons are in [`ClusterOutcome::preflight_report`], or with the backend after
+    /// [`Backend::run_final_checks`].
     #[strum(serialize = "preflight-failed")]
     PreflightFailed,
 }
@@ -209,24 +221,25 @@ pub struct ClusterOutcome<S> {
     pub error: Option<ReconcileClusterError>,
     /// Whether anything was written on any server.
     pub wrote_to_servers: bool,
-    /// Whether the cluster was seen to be founded, by whatever servers.
+    /// Whether the observations showed that the cluster is bootstrapped, no matter by which servers.
     pub is_bootstrapped: bool,
-    /// Whether permits were due, and some server may not have got its own.
+    /// Whether bootstrap permits were to be written, and some server may not have received its permit.
     pub needs_new_permits: bool,
-    /// The servers that found it together. `None` if that was not to be decided.
+    /// The servers that bootstrap the cluster together, or `None` if this change did not decide that.
     pub initial_members: Option<BTreeSet<String>>,
-    /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
+    /// For each server, the paths of a previous cluster's data that was moved aside. It is set only if an empty cluster
+    /// of the same name is bootstrapped, which lacks that data.
     pub moved_aside_data_dirs: BTreeMap<String, Vec<String>>,
     pub preflight_measurements: PreflightMeasurements,
     pub preflight_report: PreflightReport,
-    /// The snapshot that it is founded from, if it was brought to the servers.
+    /// The snapshot that the cluster is bootstrapped from, if it was uploaded to the servers.
     pub bootstrap_snapshot: Option<S>,
-    /// Servers that the snapshot could not be brought to.
+    /// The servers on which the upload of the snapshot failed, each with the reason.
     pub failed_snapshot_uploads: BTreeMap<String, String>,
-    /// Servers that were not reached, and may not have their view yet.
+    /// The servers that were unreachable, and may not have their new view of their peers yet.
     pub unreachable_servers: BTreeMap<String, ServerFailure>,
     pub failed_writes: BTreeMap<String, ServerFailure>,
-    /// The outcome for each server that leaves.
+    /// The outcome of the cleanup on each server that is removed from the cluster.
     pub cleanup_outcomes: Vec<(String, CleanupOutcome)>,
 }
 
@@ -250,9 +263,11 @@ impl<S> Default for ClusterOutcome<S> {
     }
 }
 
-/// Observes all servers, decides, tries the network and the disks, and only then writes: views and, if the cluster is to be founded, the right
-/// to do so. Then it takes the cluster off the servers that leave. If only views are to be written, a server that can't be reached does not
-/// keep the others from theirs. `within`: how long to wait for the cluster's lock.
+/// Creates or updates a cluster. It observes all servers, decides, and tests the network and the disks. Only then does
+/// it write the views and, for a bootstrap, the permits. Last, it cleans up the servers that are removed.
+///
+/// If only views are to be written, an unreachable server does not keep the others from getting theirs. `timeout` is
+/// how long to wait for the cluster's lock.
 pub async fn reconcile_cluster<B: Backend>(
     backend: &B,
     session: &Session,
@@ -266,8 +281,8 @@ pub async fn reconcile_cluster<B: Backend>(
         change,
         lock_timeout,
     };
-    if let Err(obstacle) = establishing.run(&mut done).await {
-        done.error = Some(obstacle);
+    if let Err(error) = establishing.run(&mut done).await {
+        done.error = Some(error);
         // Terraform has removed members before this step, so the error says how small the cluster is now.
         if done.is_bootstrapped {
             let survey = backend.survey(None).await.ok().flatten();
@@ -290,16 +305,17 @@ struct ClusterReconciler<'a, B> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChangeKind {
     Bootstrap,
-    /// Found a cluster that was not seen to be founded yet, if its servers have not done so.
+    /// Bootstrap a cluster that is in the state but is not known to be bootstrapped, unless its servers have done so
+    /// already.
     RetryBootstrap,
     UpdateViews,
 }
 
-/// The decisions that the writing steps follow.
+/// What the checks decided to write to the servers and to remove from them.
 struct WritePlan<S> {
     issues_permits: bool,
     snapshot: Option<S>,
-    /// Whether members may have a vote.
+    /// Whether the cluster may be bootstrapped, so that its members may be voters.
     may_have_voters: bool,
     server_removals: BTreeMap<String, ServerRemovalDecision>,
 }
@@ -307,12 +323,12 @@ struct WritePlan<S> {
 impl<B: Backend> ClusterReconciler<'_, B> {
     async fn run(&self, done: &mut ClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
         let before = self.change.prior_state.as_ref();
-        let founded = match before {
+        let bootstrapped = match before {
             None => Some(false),
             Some(before) if before.is_recovering => None,
             Some(_) => self.backend.is_bootstrapped().await,
         };
-        done.is_bootstrapped = founded == Some(true);
+        done.is_bootstrapped = bootstrapped == Some(true);
         let desired = match before {
             None => ChangeKind::Bootstrap,
             Some(before) if before.is_recovering || done.is_bootstrapped => ChangeKind::UpdateViews,
@@ -348,16 +364,19 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             self.write_views_and_permits(desired, None, None, done).await;
             return Ok(());
         }
-        let look = self.backend.observe(&leave).await;
-        let decided = match self.decide((desired, founded), &look, snapshot, done).await {
+        let observations = self.backend.observe(&leave).await;
+        let decided = match self
+            .decide((desired, bootstrapped), &observations, snapshot, done)
+            .await
+        {
             Ok(decided) => decided,
-            Err(obstacle) => {
-                self.backend.stop_preflight_listeners(&look).await;
-                return Err(obstacle);
+            Err(error) => {
+                self.backend.stop_preflight_listeners(&observations).await;
+                return Err(error);
             }
         };
         if let Some(snapshot) = &decided.snapshot {
-            // From here on there is something to take away again.
+            // From here on, the servers have files that a destroy must remove.
             done.wrote_to_servers = true;
             done.failed_snapshot_uploads = self.backend.upload_snapshot(snapshot).await;
         }
@@ -368,22 +387,24 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 initial_members,
                 snapshot,
             });
-            self.write_views_and_permits(desired, Some(&look), permit, done).await;
+            self.write_views_and_permits(desired, Some(&observations), permit, done)
+                .await;
         } else {
-            self.backend.stop_preflight_listeners(&look).await;
+            self.backend.stop_preflight_listeners(&observations).await;
         }
         done.needs_new_permits =
             decided.issues_permits && !(done.failed_writes.is_empty() && done.failed_snapshot_uploads.is_empty());
         done.bootstrap_snapshot = decided.snapshot;
         done.cleanup_outcomes = self
-            .clean_up_removed_servers(&decided.server_removals, decided.may_have_voters, &look)
+            .clean_up_removed_servers(&decided.server_removals, decided.may_have_voters, &observations)
             .await;
         Ok(())
     }
 
-    /// Extracts the facts that the decisions need.
-    fn observed_fleet(&self, look: &B::Observations) -> ObservedFleet {
-        let mut fleet = self.backend.observed_fleet(look);
+    /// Extracts the facts that the decisions need from the raw observations, and flags the servers that have another
+    /// cluster's token.
+    fn observed_fleet(&self, observations: &B::Observations) -> ObservedFleet {
+        let mut fleet = self.backend.observed_fleet(observations);
         for observed in fleet
             .desired_servers
             .values_mut()
@@ -398,12 +419,12 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     async fn write_views_and_permits(
         &self,
         desired: ChangeKind,
-        look: Option<&B::Observations>,
+        observations: Option<&B::Observations>,
         permit: Option<BootstrapPermit<'_, B::Snapshot>>,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) {
         done.wrote_to_servers = true;
-        for (name, outcome) in self.backend.write_views_and_permits(look, permit).await {
+        for (name, outcome) in self.backend.write_views_and_permits(observations, permit).await {
             match outcome {
                 Ok(()) => {}
                 Err(failure) if desired == ChangeKind::UpdateViews && failure.cause.is_connection_failure() => {

@@ -1,4 +1,4 @@
-//! A member leaves: out of its cluster first, then off its server.
+//! Removes a member: first from its cluster's member list, then from its server.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -15,43 +15,49 @@ use crate::core::membership::leaving::{
 };
 use crate::core::membership::member_list::MemberList;
 
-/// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone. Terraform asks
-/// for them at the same time unless it may do only one thing at once. Later deletes count too: the wait only saves changes of the member list.
+/// How long a member's delete waits for the deletes of the cluster's other members in the same run, before it removes
+/// the member individually. Terraform requests the deletes at the same time, unless its parallelism is 1. Deletes that
+/// arrive later still count: the wait only avoids changes of the member list.
 const OTHER_DELETES_WAIT: Duration = Duration::from_millis(300);
-/// How long creates may come after the deletes of all members. It is less than [`OTHER_DELETES_WAIT`], after which a member leaves alone.
+/// How long to wait, after the deletes of all members have arrived, for creates that take over the same members. It is
+/// less than [`OTHER_DELETES_WAIT`], after which a member is removed individually.
 const SUCCESSOR_CREATES_WAIT: Duration = Duration::from_millis(200);
-/// How long to wait for a quorum that is not there at first: the member that left last may have led.
+/// How long to wait for a missing quorum to return. An election may be needed, since the member that left last may have
+/// been the leader.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to wait for another server that is being replaced: k3s takes half a minute to be ready. With `-parallelism=1` it does not come meanwhile.
+/// How long to wait for another server that is being replaced to run again. k3s takes half a minute to be ready. With
+/// `-parallelism=1`, the replacement is not created during the wait.
 const OTHER_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often to look again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Performs the steps for one member.
+/// Performs the steps of removing one member from its cluster and from its server.
 #[async_trait]
 pub trait Backend: RemoveMember + Fleet {
     type Outcome: Send;
 
-    /// Connects to the member's server. A server that does not answer is no error: its member leaves all the same.
+    /// Connects to the member's server. An unreachable server is not an error, since its member is removed from the
+    /// cluster anyway.
     async fn connect(&self) -> Result<(), Self::Error>;
-    /// The member waits, as this may pass by itself.
+    /// Reports that the removal is waiting for a temporary refusal to clear.
     fn report_wait(&self, refusal: &LeavingRefusal);
-    /// Whether another object of Terraform's has the member by now: this process has made one, or the cluster knows of one. A member's own server
-    /// was asked before, if it was reached.
+    /// Whether another Terraform object has taken over the member: either this process has created one, or the cluster
+    /// has a record of one. The caller has already checked the member's own server, if it was reachable.
     async fn has_successor(&self, survey: Option<&Self::Survey>) -> Result<bool, Self::Error>;
-    /// Looks whether the member could be taken off its server afterwards. If `must_rename`, its data may not stay in place.
+    /// Fails if the member could not be removed from its server after it has left the cluster. If `must_rename` is
+    /// true, its data may not stay in place.
     async fn check_removable(&self, must_rename: bool) -> Result<(), Self::Error>;
-    /// Takes the member off its server, stops it there ([`LeaveDecision::StopAndKeepData`]), or notes there that no object has it ([`LeaveDecision::LeaveRunning`]).
+    /// Removes the member from its server. For [`LeaveDecision::StopAndKeepData`] it only stops the member, and for
+    /// [`LeaveDecision::LeaveRunning`] it only records on the server that no Terraform object owns the member.
     async fn remove_from_server(&self, how: &LeaveDecision) -> Result<Self::Outcome, Self::Error>;
 }
 
-/// The member that leaves, and the plans for it and its cluster.
+/// The member to remove, and what Terraform plans for it and for its cluster.
 #[derive(Clone, Debug)]
 pub struct RemovalRequest {
     pub server: String,
-    /// The servers of its cluster, as its state has them.
+    /// The servers of the member's cluster, according to the member's state.
     pub cluster_servers: BTreeSet<String>,
-    /// Whether another member is to come in its place.
+    /// Whether the member is removed permanently, or is replaced by a new one.
     pub delete_reason: DeleteReason,
     pub cluster_plan: ClusterPlan,
 }
@@ -60,19 +66,19 @@ pub struct RemovalRequest {
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum RemoveMemberError<E> {
     Refused(LeavingRefusal),
-    /// Its turn did not come.
+    /// The deadline passed while the member waited for its turn to change the cluster.
     #[strum(serialize = "turn-timeout")]
     TurnTimedOut(TurnTimeout),
     #[strum(serialize = "interrupted")]
     Interrupted,
-    /// The member belongs to another object of Terraform's, and stays as it is.
+    /// Another Terraform object owns the member, so the member is left unchanged.
     Superseded,
     #[strum(serialize = "step-failed")]
     StepFailed(E),
 }
 
 impl<E> RemoveMemberError<E> {
-    /// A refusal has the more exact code.
+    /// Returns the error code that users see. For a refusal, that is the refusal's own, more specific code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.into(),
@@ -87,10 +93,11 @@ impl<E> From<Interrupted> for RemoveMemberError<E> {
     }
 }
 
-/// Takes a member out of its cluster, and off its server.
+/// Removes a member from its cluster's member list, and then from its server.
 ///
 /// # Errors
-/// [`RemoveMemberError`]; another try goes on from there.
+///
+/// [`RemoveMemberError`]. Another attempt continues where this one stopped.
 pub async fn remove_member<B: Backend>(
     backend: &B,
     session: &Session,
@@ -106,10 +113,11 @@ pub async fn remove_member<B: Backend>(
     departure.run().await
 }
 
-/// Takes something off its server that is in no member list.
+/// Removes a node that is in no etcd member list, such as a k3s server with an external datastore, from its server.
 ///
 /// # Errors
-/// [`RemoveMemberError`]; another try goes on from there.
+///
+/// [`RemoveMemberError`]. Another attempt continues where this one stopped.
 pub async fn remove_node_without_etcd<B: Backend>(
     backend: &B,
     session: &Session,
@@ -152,8 +160,9 @@ pub async fn remove_node_without_etcd<B: Backend>(
     outcome
 }
 
-/// The turn for taking something off a server that is to be replaced. It waits a while for another server of its cluster to run. All successors may come
-/// after all deletes, and then only a pause is at stake.
+/// Takes the turn for removing a node that is being replaced, after waiting a limited time for another server of its
+/// cluster to run. The wait ends without an error, since Terraform may run all creates after all deletes, and the only
+/// risk is a pause in service.
 async fn take_turn_when_another_runs<B: Backend>(
     backend: &B,
     session: &Session,
@@ -186,18 +195,18 @@ struct MemberRemover<'a, B> {
     limits: &'a CallLimits,
 }
 
-/// How a member begins to leave.
+/// Whether a member is removed together with all other members, or individually.
 enum RemovalMode<L> {
-    /// All members of the cluster leave: there is nothing to wait for.
+    /// All members of the cluster are being removed, so this member needs no turn.
     WithAllMembers,
-    /// It has its turn.
+    /// The member is removed individually, and holds its turn to change the cluster.
     Individually(Turn<L>),
 }
 
 impl<B: Backend> MemberRemover<'_, B> {
     async fn run(&self) -> Result<B::Outcome, RemoveMemberError<B::Error>> {
-        // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
-        // stays.
+        // Announced before connecting, which takes longer for some servers than for others. No other call may assume
+        // that this member stays.
         if self.request.delete_reason == DeleteReason::PermanentRemoval {
             self.session.member_changes.announce_leaving(&self.request.server);
         }
@@ -218,8 +227,9 @@ impl<B: Backend> MemberRemover<'_, B> {
         outcome
     }
 
-    /// Takes the member out of the cluster, if it is in it and others stay. Says what was decided. The turn goes on until the member is
-    /// off its server: another process may want a member there.
+    /// Removes the member from the member list, if it is listed and other members stay. Returns the decision and the
+    /// turn, if one is held. The caller keeps the turn until the member is removed from its server, since another
+    /// process may want to create a member there.
     async fn remove_from_cluster<'s>(
         &'s self,
         removing: &mut Option<RemovalGuard<'s>>,
@@ -241,7 +251,7 @@ impl<B: Backend> MemberRemover<'_, B> {
                 }
                 RemovalMode::Individually(turn) => turn,
             };
-            // Said before it is asked whether the member has a successor: a create that comes later waits.
+            // Announced before the check for a successor, so that a create that comes later waits.
             *removing = Some(self.session.member_changes.begin_removal(&self.request.server));
             match self.remove_individually(&mut turn).await {
                 Ok(Some(LeaveDecision::Refuse(refusal))) => {
@@ -253,7 +263,8 @@ impl<B: Backend> MemberRemover<'_, B> {
                     self.backend.report_wait(&refusal);
                     self.limits.pause(RETRY_INTERVAL).await?;
                 }
-                // The lock has to be given back while there is a quorum. The next one of this process looks when this member is stopped.
+                // The lock has to be released while there is a quorum. The next call of this process surveys once this
+                // member is stopped.
                 Ok(Some(LeaveDecision::StopAndKeepData)) => {
                     turn.release_cluster_lock().await;
                     return Ok((LeaveDecision::StopAndKeepData, Some(turn)));
@@ -268,9 +279,10 @@ impl<B: Backend> MemberRemover<'_, B> {
                     turn.end().await;
                     return Err(RemoveMemberError::Superseded);
                 }
-                Err(obstacle) => {
+                Err(error) => {
                     turn.end().await;
-                    // The others may have been told to leave meanwhile, and what needs a quorum gets none any more.
+                    // The deletes of the other members may have arrived meanwhile, so a step that needs a quorum no
+                    // longer gets one.
                     if self.may_stop_with_all_members()
                         && (self
                             .session
@@ -280,13 +292,14 @@ impl<B: Backend> MemberRemover<'_, B> {
                     {
                         return Ok((LeaveDecision::StopAndKeepData, None));
                     }
-                    return Err(obstacle);
+                    return Err(error);
                 }
             }
         }
     }
 
-    /// Waits for this member's turn, or for all others to leave too.
+    /// Waits until this member gets its turn, or until all other members are being removed too, and returns which
+    /// happened first.
     async fn choose_removal_mode(&self) -> Result<RemovalMode<B::Lock>, RemoveMemberError<B::Error>> {
         let alone = async {
             if self.request.delete_reason == DeleteReason::PermanentRemoval {
@@ -334,7 +347,7 @@ impl<B: Backend> MemberRemover<'_, B> {
         self.request.delete_reason == DeleteReason::PermanentRemoval && !self.cluster_stays()
     }
 
-    /// Whether the cluster stays, by the plan, or by what this process was asked for since.
+    /// Whether the cluster continues to exist, according to the member's plan or to a later plan in this process.
     fn cluster_stays(&self) -> bool {
         self.request.cluster_plan == ClusterPlan::Stays || self.session.plans.cluster_stays()
     }
@@ -388,7 +401,7 @@ impl<B: Backend> MemberRemover<'_, B> {
                 let removable = self.backend.check_removable(!self.may_stop_with_all_members()).await;
                 removable.map_err(RemoveMemberError::StepFailed)?;
                 self.backend.move_leader(survey).await;
-                // The others were seen to reach this leader. They may not reach each other.
+                // The others were observed to reach this leader. They may not reach each other.
                 if list.own_member_is_leader() {
                     let now = self.backend.survey(own).await.map_err(RemoveMemberError::StepFailed)?;
                     let now = now.map(|survey| self.backend.member_list(&survey));
@@ -408,7 +421,9 @@ impl<B: Backend> MemberRemover<'_, B> {
         Ok(Some(decision))
     }
 
-    /// Whether others of this run rest already, which took the quorum. A quorum had confirmed the list by which they do.
+    /// Whether this member is only to be stopped, because other members in this run were already stopped with their
+    /// data in place, which ended the quorum. The decision uses the member list that a quorum confirmed before they
+    /// stopped.
     fn follows_teardown(&self) -> bool {
         let ending = self.session.member_changes.member_list_at_teardown();
         ending.is_some_and(|list| {
@@ -437,7 +452,8 @@ impl<B: Backend> MemberRemover<'_, B> {
         )
     }
 
-    /// The servers are looked at only if the decision needs more than the member list.
+    /// Decides how the member leaves. The other servers are observed only if the member list alone leads to a refusal
+    /// for lack of a quorum.
     async fn decide_leave(&self, list: Option<&MemberList>) -> LeaveDecision {
         let decision = self.decide_with_unused_servers(list, &UnusedServers::default());
         if !matches!(
@@ -457,7 +473,7 @@ impl<B: Backend> MemberRemover<'_, B> {
     }
 }
 
-/// How long a refusal is waited for that may pass by itself.
+/// Limits how long a removal waits for a temporary refusal to clear.
 #[derive(Default)]
 struct RefusalWait {
     deadline: Option<tokio::time::Instant>,

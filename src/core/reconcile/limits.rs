@@ -1,35 +1,36 @@
-//! Until when a call of Terraform may go on.
+//! The deadline and the cancellation of one Terraform call.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait for members that are not healthy, if a step needs them.
+/// How long to wait for unhealthy members to recover, if a step needs them.
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long members that do not get well are left alone, before stale connections are closed, and between two times. A leader is elected
-/// within two seconds.
+/// How long to wait for unhealthy members before stale connections are closed, and between two such attempts. For
+/// comparison, a leader is elected within two seconds.
 const CLOSE_STALE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stopped on request")]
 pub struct Interrupted;
 
-/// The time of one call.
+/// The deadline of one Terraform call, and the token that signals its cancellation.
 #[derive(Clone, Debug)]
 pub struct CallLimits {
-    /// The call must be done by then.
+    /// The time by which the Terraform call must be complete.
     pub deadline: Instant,
     /// Cancelled if Terraform asks to stop.
     pub stop_token: CancellationToken,
 }
 
 impl CallLimits {
-    /// Waits.
+    /// Sleeps for `time`.
     ///
     /// # Errors
-    /// [`Interrupted`], as soon as Terraform asks for that.
+    ///
+    /// [`Interrupted`], as soon as Terraform asks the provider to stop.
     pub async fn pause(&self, time: Duration) -> Result<(), Interrupted> {
         tokio::select! {
             biased;
@@ -47,7 +48,7 @@ impl CallLimits {
     }
 }
 
-/// Since when members have been waited for, or stale connections were last closed.
+/// Measures the time since a wait for members began, or since stale connections were last closed.
 #[derive(Clone, Copy)]
 pub struct StaleConnectionTimer(Instant);
 
@@ -56,7 +57,7 @@ impl StaleConnectionTimer {
         Self(Instant::now())
     }
 
-    /// Closes stale connections, if the wait has been long enough.
+    /// Runs `close_stale` and restarts the timer, if [`CLOSE_STALE_INTERVAL`] has passed.
     pub async fn run_if_due(&mut self, close_stale: impl Future<Output = ()>) {
         if self.0.elapsed() >= CLOSE_STALE_INTERVAL {
             close_stale.await;

@@ -1,4 +1,5 @@
-//! The loops of actions that pause one member after the other. Each step has the cluster's turn, and rests on a survey from within it.
+//! The loops of the maintenance actions, which interrupt one member at a time. Each step holds the cluster's turn, and
+//! relies on a survey that was made during that turn.
 
 pub mod defragment;
 pub mod restart;
@@ -13,19 +14,20 @@ use super::turn::{Turn, TurnTimeout};
 use crate::core::membership::maintenance::MaintenanceRefusal;
 use crate::core::membership::member::MemberRefusal;
 
-/// How long after the deadline the wait for the lock may take to name its holder.
+/// The extra time after the deadline in which the wait for the lock can still fail with an error that names the lock's
+/// holder.
 const LOCK_ERROR_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Why an action ends early. Its completed steps stay.
+/// Why a maintenance action ended early. The steps that it completed are not undone.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "action-")]
 pub enum MaintenanceError<E> {
-    /// No member of a quorum answers.
+    /// No member that is part of a quorum responds.
     NoQuorum,
-    /// The turn did not come.
+    /// The deadline passed during the wait for the turn to change the cluster.
     #[strum(serialize = "turn-timeout")]
     TurnTimedOut(TurnTimeout),
-    /// Its time ended before the next step.
+    /// The action's timeout expired before its next step.
     Timeout,
     #[strum(serialize = "interrupted")]
     Interrupted,
@@ -37,10 +39,10 @@ pub enum MaintenanceError<E> {
         /// The servers whose members are not healthy.
         unhealthy_servers: Vec<String>,
     },
-    /// An apply has to finish a change of the member list before this server's member restarts.
+    /// The member on this server can't be restarted until an apply has finished a change of the member list.
     #[strum(serialize = "change-unfinished")]
     MembershipChangePending(String),
-    /// A rule forbids the next defragmentation.
+    /// A safety rule forbids the defragmentation of the next member.
     #[strum(serialize = "defragment-unsafe")]
     DefragmentRefused(MaintenanceRefusal),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
@@ -55,7 +57,7 @@ pub enum MaintenanceError<E> {
 }
 
 impl<E> MaintenanceError<E> {
-    /// A refusal has the more exact code.
+    /// Returns the error code that users see. For a refused restart, that is the refusal's own, more specific code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::RestartRefused { refusal, .. } => refusal.into(),
@@ -70,7 +72,8 @@ impl<E> From<Interrupted> for MaintenanceError<E> {
     }
 }
 
-/// Takes the turn and the lock, and surveys the members. No other call restarts or removes a member until the turn ends.
+/// Takes the turn and the lock, and surveys the members. No other call restarts or removes a member until the turn
+/// ends.
 ///
 /// # Errors
 /// If there is no quorum, or the turn does not come in time.
@@ -108,7 +111,7 @@ mod tests {
     use crate::core::membership::member_list::MemberList;
     use crate::core::reconcile::turn::ClusterLock;
 
-    /// A cluster whose members never answer.
+    /// A fake cluster whose members never respond.
     struct UnresponsiveCluster;
 
     #[async_trait]

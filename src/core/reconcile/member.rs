@@ -1,5 +1,5 @@
-//! Brings a member up: observe, let [`crate::core::membership::member`] decide, perform one step, and observe again. [`etcd`] and [`k3s`] share this loop,
-//! and add their own operations.
+//! Reconciles one member: observe, let [`crate::core::membership::member`] decide, perform one step, and observe again.
+//! [`etcd`] and [`k3s`] share this loop, and add their own operations.
 
 mod backend;
 pub mod etcd;
@@ -26,51 +26,56 @@ use crate::core::membership::member::{
     DataDirState, DesiredMember, MemberRefusal, MemberServiceState, ObservedCluster, RunMemory, StartMode, Step,
 };
 
-/// Replaces [`HEALTH_TIMEOUT`] if the members that are not healthy do not run, or their servers are unreachable.
+/// How long to wait for unhealthy members that are not running, or whose servers are unreachable. It replaces the
+/// longer [`HEALTH_TIMEOUT`] for them.
 const SHORT_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to look again at members that are not healthy.
+/// The pause before a step that is waiting for unhealthy members is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to look whether others were restarted, or the member answers.
+/// How often to check whether other members have finished their restarts, or whether this member responds.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the directed pairs may take to connect once the member answers.
+/// How long the members may take to connect to each other, in both directions, once this member responds.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first and the longest pause between two looks at the directed pairs. Each look is a connection to every member, and many clusters may be
-/// looked at at once.
+/// The initial and the maximum pause between two checks of the peer connections. The pause grows because each check
+/// connects to every member, and many clusters may be checked at once.
 const VERIFY_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
+/// The maximum number of times that one run writes the files of a running member. Without a limit, a server that never
+/// reports the files as correct would keep the loop going.
 pub const MAX_INSTALL_ATTEMPTS: u8 = 3;
-/// How often one run starts a member with its data. A process that keeps exiting would keep the loop going.
+/// The maximum number of times that one run starts a member with its existing data. Without a limit, a process that
+/// keeps exiting would keep the loop going.
 const MAX_RESUME_ATTEMPTS: u8 = 2;
 
-/// A member that is to be there.
+/// The desired state of one member, with the name of its server.
 #[derive(Clone, Debug)]
 pub struct DesiredState {
     pub server: String,
     pub member: DesiredMember,
 }
 
+/// The result of reconciling a member successfully.
 pub struct ReconciledMember<B: Backend> {
-    /// The last observed state of its server.
+    /// The last observed state of the member's server.
     pub observation: B::ServerObservation,
-    /// Its own status, if it was asked.
+    /// The status that the member reported, or `None` if this run did not query it.
     pub status: Option<B::Status>,
-    /// The result of its verification, if this run verified it.
+    /// The result of verifying the member's peer connections, or `None` if this run did not verify them.
     pub verification: Option<B::Verification>,
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum ReconcileMemberError<E> {
-    /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
+    /// A safety rule forbids the next step. The second value describes what is wrong with the member's data, if that is
+    /// the reason.
     Refused(MemberRefusal, Option<DataDamage>),
-    /// The member of this server did not come back from its restart.
+    /// The member on the named server did not come back from its restart in this run, so no other member is restarted.
     #[strum(serialize = "restarts-halted")]
     EarlierRestartFailed(String),
-    /// Its turn did not come.
+    /// The deadline passed while the member waited for its turn to change the cluster.
     #[strum(serialize = "turn-timeout")]
     TurnTimedOut(TurnTimeout),
-    /// Terraform asked to stop. `runs`: the member's process has been started.
+    /// Terraform asked the provider to stop. `is_running` is true if the member's process has been started.
     #[strum(serialize = "interrupted")]
     Interrupted { is_running: bool },
     #[strum(serialize = "step-failed")]
@@ -78,7 +83,7 @@ pub enum ReconcileMemberError<E> {
 }
 
 impl<E> ReconcileMemberError<E> {
-    /// A refusal has the more exact code.
+    /// Returns the error code that users see. For a refusal, that is the refusal's own, more specific code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Refused(refusal, _) => refusal.into(),
@@ -93,7 +98,8 @@ impl<E> From<E> for ReconcileMemberError<E> {
     }
 }
 
-/// The ways in which a step can spread the damage of one member.
+/// The kinds of step that can spread one member's corrupt data to others, and so need a comparison of the voters' data
+/// first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DisruptiveEffect {
     Restart,
@@ -104,17 +110,18 @@ enum DisruptiveEffect {
 #[async_trait]
 trait MemberKind<B: Backend>: Send {
     type Operation: Debug + Send;
-    /// Whether a connection between members may be missing until another member was restarted.
+    /// Whether a connection between two members may stay down until another member has been restarted.
     const PEERS_RECONNECT_ON_RESTART: bool;
-    /// Whether Terraform gets a state for a running member if it asks to stop.
+    /// Whether the provider returns a state for a running member when Terraform interrupts the call.
     const SAVES_STATE_IF_INTERRUPTED: bool;
-    /// Whether a sound member may exit during its start, and be started again.
+    /// Whether a healthy member's process may exit during startup and be started again.
     const MAY_EXIT_WHILE_STARTING: bool;
 
-    /// The effect of an operation on the other members, if it has one.
+    /// Returns whether an operation counts as a restart or as a join for the other members, or `None` if it is neither.
     fn disruptive_effect(operation: &Self::Operation) -> Option<DisruptiveEffect>;
 
-    /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
+    /// Gathers the observations that are still missing, and returns the next step as [`crate::core::membership`]
+    /// decides it.
     async fn decide(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
@@ -134,7 +141,7 @@ async fn reconcile_member<B: Backend, K: MemberKind<B>>(
     limits: &CallLimits,
 ) -> Result<ReconciledMember<B>, ReconcileMemberError<B::Error>> {
     let mut observation = backend.observe().await?;
-    // The delete of another object may be at work on it: it began before this one was known.
+    // The delete of another Terraform object may be removing this member: it began before this object was known.
     if session.member_changes.wait_for_removal_to_end(&desired.server).await {
         observation = backend.observe().await?;
     }
@@ -197,7 +204,7 @@ async fn reconcile_member<B: Backend, K: MemberKind<B>>(
     if !stays {
         backend.restore_owner(owner.as_ref()).await;
     } else if claimed {
-        // Also if Terraform asked to stop: the delete of the object before it may come when the server is down.
+        // Also if Terraform asked to stop: the previous object may be deleted while the server is down.
         backend.record_owner_in_cluster(run.status.as_ref()).await;
     }
     let verification = outcome?;
@@ -208,7 +215,7 @@ async fn reconcile_member<B: Backend, K: MemberKind<B>>(
     })
 }
 
-/// One run, with what it has and remembers.
+/// The state of the loop that reconciles one member: its inputs, its latest observations, and its counters.
 struct MemberReconciler<'a, B: Backend> {
     backend: &'a B,
     session: &'a Arc<Session>,
@@ -219,29 +226,32 @@ struct MemberReconciler<'a, B: Backend> {
     status: Option<B::Status>,
     /// The survey from this member's turn. It is valid for one change of the member list.
     survey: Option<B::Survey>,
-    /// The servers whose members answered before: those are to be connected afterwards.
+    /// The servers whose members responded to the last survey. The final verification requires connections between
+    /// these members.
     servers_to_verify: Option<BTreeSet<String>>,
-    /// Held from the first look that a change rests on to the end of that change.
+    /// This member's turn to change the cluster. It is held from the first survey that a change relies on until that
+    /// change is complete.
     turn: Option<Turn<B::Lock>>,
-    /// Says to the others of this process that the member waits to be restarted.
+    /// While set, the other calls in this process see that this member is waiting for a restart.
     pending_restart: Option<RestartGuard>,
-    /// Says to them that it is to join.
+    /// While set, the other calls in this process see that this member is about to join.
     pending_join: Option<JoinGuard>,
-    /// When the run last saw another call at work that it waits for.
+    /// When the loop last saw activity of another member's join or restart that it is waiting for.
     last_peer_activity_at: Option<Instant>,
     has_restarted: bool,
-    /// The run started it without data, so it has no other member's.
+    /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
     started_without_data: bool,
     install_attempts: u8,
     resume_attempts: u8,
-    /// Whether an exit of the member leads to a start. A process that keeps exiting may have run at the first look.
+    /// Whether the loop starts the member if its process exits, instead of failing. A process that keeps exiting may
+    /// have been running at the first observation.
     may_start_after_exit: bool,
-    /// When the run began to wait for a quorum, or last looked whether one can come about.
+    /// When the loop began to wait for a quorum, or last checked whether a quorum is still possible.
     quorum_checked_at: Option<Instant>,
     refusal_wait: Option<RefusalWait>,
 }
 
-/// Until when a refusal that may pass is waited for.
+/// The timers of a wait for a temporary refusal to clear.
 struct RefusalWait {
     deadline: Instant,
     stale_timer: StaleConnectionTimer,
@@ -284,7 +294,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     self.tolerate_stale_data_exit(answered).await?;
                 }
                 Step::Perform(operation) => kind.perform(self, operation).await?,
-                // It has ended after its restart. Another start would give the turn to the next member, as if this one were well.
+                // It exited after its restart. Another start would give the turn to the next member, as if this one
+                // were healthy.
                 Step::InstallAndStart(StartMode::ResumeWithData)
                     if self.has_restarted && !K::MAY_EXIT_WHILE_STARTING =>
                 {
@@ -334,8 +345,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
         }
     }
 
-    /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd ends at the leader's
-    /// first heartbeat. That is no failure of the run: the member joins again.
+    /// Returns `outcome`, but turns a failed start into `Ok` if etcd exited because the data on a new machine is stale.
+    /// The member then joins again.
+    ///
+    /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd
+    /// exits at the leader's first heartbeat.
     async fn tolerate_stale_data_exit(
         &mut self,
         outcome: Result<(), ReconcileMemberError<B::Error>>,
@@ -350,7 +364,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// The survey for one change. The next change needs a new one.
+    /// Removes the stored survey and returns it. A survey is valid for one change, so the next change needs a new one.
     fn take_survey(&mut self) -> Option<B::Survey> {
         self.run_memory.cluster = None;
         self.survey.take()
@@ -390,7 +404,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
             .await?;
         let memory = &mut self.run_memory;
         match start {
-            // The same entries are looked for again, now that it can be made to write a snapshot.
+            // The log is checked for old entries again, since the running member can be made to write a snapshot.
             StartMode::WithOldFiles => {
                 (memory.has_unreadable_log_entries, memory.started_with_old_files) = (None, true)
             }
@@ -408,7 +422,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// After a member that did not come back no other one is restarted.
+    /// Records that this run restarts the member. Fails if another member did not come back from its restart, since no
+    /// further member is restarted after that.
     fn begin_restart(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.check_no_restart_failed()?;
         self.has_restarted = true;

@@ -7,19 +7,23 @@ use super::limits::{CallLimits, StaleConnectionTimer};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why the member list does not show a change.
+/// Why the retries ended before the member list showed the requested change.
 #[derive(Debug)]
 pub enum UnconfirmedChange<E> {
     Interrupted,
-    /// The time is up. With the error of the last try, if it had one.
+    /// The deadline passed. The value is the error of the last attempt, if it had one.
     TimedOut(Option<E>),
 }
 
-/// A change may time out and still be made. etcd also refuses some for a while: peers must have been connected for 5 s, and a learner must have caught
-/// up. So only `is_listed` counts, which is told whether etcd accepted the request. If that takes long, `close_stale` closes stale connections.
+/// Repeats the request `ask` until `is_listed` confirms that the member list shows the change. `is_listed` is told
+/// whether etcd accepted the request. During a long wait, `close_stale` closes stale connections.
+///
+/// Only the member list counts, because a request may time out and still take effect. etcd also refuses some changes
+/// for a while: peers must have been connected for 5 s, and a learner must have caught up.
 ///
 /// # Errors
-/// [`UnconfirmedChange`]. The change may have been made.
+///
+/// [`UnconfirmedChange`]. The change may still have been made.
 pub async fn retry_until_confirmed<E: Debug, A, L, M>(
     limits: &CallLimits,
     ask: impl Fn() -> A,

@@ -1,4 +1,4 @@
-//! A cluster that lost its quorum continues from one survivor, as a new cluster. Every step is safe to repeat.
+//! Recovery from quorum loss: the cluster continues from one survivor, as a new cluster. Every step is safe to repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,34 +7,37 @@ use async_trait::async_trait;
 use super::cleanup::ServerFailure;
 use crate::core::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
-/// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
+/// Performs the steps of a recovery from quorum loss, and makes no decisions. An error says why a step failed on the
+/// survivor.
 #[async_trait]
 pub trait Backend: Sync {
-    /// The process that has read the survivor's log.
+    /// The process that has replayed the survivor's write-ahead log.
     type LogReplayProcess: Send;
 
     /// Observes all servers that the cluster had.
-    async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
-    /// Stops these members for good, and renames their data. Returns the servers on which that failed.
-    async fn fence(&self, wanted: &RecoveryRequest, servers: &BTreeSet<String>) -> BTreeMap<String, ServerFailure>;
-    /// Has the survivor apply its log to its database. After a crash, acknowledged writes may be in the log alone.
-    async fn replay_survivor_log(&self, wanted: &RecoveryRequest) -> Result<Self::LogReplayProcess, String>;
-    /// Makes a cluster of one from the survivor's database, and starts it.
+    async fn observe(&self, desired: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
+    /// Permanently stops the members on these servers, and renames their data. Returns the servers on which that
+    /// failed.
+    async fn fence(&self, desired: &RecoveryRequest, servers: &BTreeSet<String>) -> BTreeMap<String, ServerFailure>;
+    /// Makes the survivor apply its write-ahead log to its database. After a crash, acknowledged writes may exist only
+    /// in the log.
+    async fn replay_survivor_log(&self, desired: &RecoveryRequest) -> Result<Self::LogReplayProcess, String>;
+    /// Creates a single-member cluster from the survivor's database, and starts it.
     async fn rebuild_from_survivor(
         &self,
-        wanted: &RecoveryRequest,
+        desired: &RecoveryRequest,
         reader: Self::LogReplayProcess,
     ) -> Result<(), String>;
-    /// Waits until the survivor is the leader.
-    async fn wait_until_survivor_leads(&self, wanted: &RecoveryRequest) -> Result<(), String>;
+    async fn wait_until_survivor_leads(&self, desired: &RecoveryRequest) -> Result<(), String>;
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryError {
-    /// Rules forbid it. This step changed nothing.
+    /// Safety rules forbid the recovery, for the reasons given for each server. Nothing was changed.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
-    /// These members may still run. The survivor's data was not touched.
+    /// The members on these servers could not be stopped, and may still be running. The survivor's data was not
+    /// touched.
     #[strum(serialize = "not-fenced")]
     FencingFailed(BTreeMap<String, ServerFailure>),
     /// The snapshot of a rollback could not be restored. No member was stopped.
@@ -45,29 +48,31 @@ pub enum RecoveryError {
     SurvivorStepFailed(String),
 }
 
-/// Recovers a cluster. The other members stop before the survivor goes on: with lost servers that come back, they could make a quorum of the old cluster.
+/// Recovers a cluster from quorum loss. The other members are stopped before the survivor continues, because together
+/// with lost servers that come back they could form a quorum of the old cluster.
 ///
 /// # Errors
-/// [`RecoveryError`]; another try continues from there.
-pub async fn recover<B: Backend>(backend: &B, wanted: &RecoveryRequest) -> Result<(), RecoveryError> {
-    let others = match recovery::decide_recovery(wanted, &backend.observe(wanted).await) {
+///
+/// [`RecoveryError`]. Another attempt continues where this one stopped.
+pub async fn recover<B: Backend>(backend: &B, desired: &RecoveryRequest) -> Result<(), RecoveryError> {
+    let others = match recovery::decide_recovery(desired, &backend.observe(desired).await) {
         RecoveryDecision::Proceed(others) => others,
         RecoveryDecision::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
     };
     let reader = backend
-        .replay_survivor_log(wanted)
+        .replay_survivor_log(desired)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)?;
-    let failed = backend.fence(wanted, &others).await;
+    let failed = backend.fence(desired, &others).await;
     if !failed.is_empty() {
         return Err(RecoveryError::FencingFailed(failed));
     }
     backend
-        .rebuild_from_survivor(wanted, reader)
+        .rebuild_from_survivor(desired, reader)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)?;
     backend
-        .wait_until_survivor_leads(wanted)
+        .wait_until_survivor_leads(desired)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)
 }

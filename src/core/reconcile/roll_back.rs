@@ -1,4 +1,5 @@
-//! A cluster is given up, and a new one begins from a snapshot. Every step is safe to repeat. [`crate::core::membership::rollback`] has the protocol.
+//! Rollback: abandons a cluster, and starts a new one from a snapshot. Every step is safe to repeat.
+//! [`crate::core::membership::rollback`] has the protocol.
 
 use std::collections::BTreeMap;
 
@@ -10,26 +11,29 @@ use crate::core::membership::rollback::{
     self, FirstMemberStatus, ObservedServers, RollbackRecord, RollbackRequest, RollbackSteps,
 };
 
-/// Performs the steps. It decides nothing. An error says why a step failed on the first server.
+/// Performs the steps of a rollback to a snapshot, and makes no decisions. An error says why a step failed on the first
+/// server of the new cluster.
 #[async_trait]
 pub trait Backend: Sync {
     async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
-    /// Brings the snapshot to the first server.
+    /// Uploads the snapshot to the first server of the new cluster.
     async fn upload_snapshot(&self, record: &RollbackRecord) -> Result<(), String>;
     /// Restores the snapshot next to the data of the first member, which keeps running.
     async fn restore_snapshot(&self, record: &RollbackRecord) -> Result<(), String>;
-    /// Writes the record, stops the members for good, and renames their data. Returns the servers on which that failed.
+    /// Writes the rollback's record on the servers, permanently stops their members, and renames their data. Returns
+    /// the servers on which that failed.
     async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure>;
     /// Starts the first member with the restored data, and waits until it has a leader.
     async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String>;
-    /// Permits the first server to bootstrap alone from the snapshot.
+    /// Writes the permit that lets the first server bootstrap a single-member cluster from the snapshot.
     async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String>;
 }
 
-/// Rolls a cluster back, and returns what was recorded on its servers.
+/// Rolls a cluster back to a snapshot, and returns the record that was written on its servers.
 ///
 /// # Errors
-/// [`RecoveryError`]; another try continues from there.
+///
+/// [`RecoveryError`]. Another attempt continues where this one stopped.
 pub async fn roll_back<B: Backend>(backend: &B, rollback: &RollbackRequest) -> Result<RollbackRecord, RecoveryError> {
     let steps =
         rollback::decide_rollback(rollback, &backend.observe(rollback).await).map_err(RecoveryError::Refused)?;
@@ -59,7 +63,8 @@ pub async fn roll_back<B: Backend>(backend: &B, rollback: &RollbackRequest) -> R
             .issue_bootstrap_permit(record)
             .await
             .map_err(RecoveryError::SurvivorStepFailed)?,
-        // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a failure.
+        // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a
+        // failure.
         FirstMemberStatus::AlreadyRestored => drop(backend.start_first_member(record).await),
     }
     Ok(steps.record)

@@ -1,5 +1,5 @@
-//! This process's memory of one cluster between calls of Terraform. Terraform creates, changes and deletes members by separate calls, in any order,
-//! and at the same time.
+//! This process's memory of one cluster between calls of Terraform. Terraform creates, changes and deletes members by
+//! separate calls, in any order, and at the same time.
 
 mod joins;
 mod measurements;
@@ -24,6 +24,7 @@ pub use plans::{PlannedRestore, SharedPlanInfo};
 pub use restarts::BinaryFetchGuard;
 pub use restarts::{PendingRestarts, RestartGuard};
 
+/// The state that all Terraform calls for one cluster share within this process.
 #[derive(Default)]
 pub struct Session {
     turn_queue: Arc<tokio::sync::Mutex<()>>,
@@ -38,7 +39,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins another run of Terraform in this process. Forgets the last run's announcements, and keeps its measurements.
+    /// Resets the session for another Terraform run in this process. It forgets what the previous run announced, and
+    /// keeps the measured round-trip times.
     pub fn begin_run(&self) {
         self.member_changes.clear();
         self.plans.clear();
@@ -48,12 +50,13 @@ impl Session {
         self.once_per_run.clear();
     }
 
-    /// Waits for the place in line: its holder may change the cluster's members.
+    /// Waits in the queue of this process's calls. The holder of the returned guard may change the cluster's members.
     pub async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.turn_queue).lock_owned().await
     }
 
-    /// Takes the place in line, if it is free.
+    /// Returns the guard that allows changes of the cluster's members, or `None` if another call in this process holds
+    /// it.
     #[cfg(test)]
     pub fn try_take_turn(&self) -> Option<OwnedMutexGuard<()>> {
         Arc::clone(&self.turn_queue).try_lock_owned().ok()

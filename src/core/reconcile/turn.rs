@@ -1,4 +1,4 @@
-//! A member's turn: changes of one cluster go one after the other, in this process and in all others.
+//! A member's turn, which serializes the changes of one cluster, both within this process and across processes.
 
 use async_trait::async_trait;
 use tokio::sync::OwnedMutexGuard;
@@ -6,30 +6,33 @@ use tokio::time::{Instant, timeout_at};
 
 use super::session::Session;
 
-/// The cluster's lock, which keeps other processes away.
+/// The cluster's lock, which keeps other provider processes from changing the cluster.
 #[async_trait]
 pub trait ClusterLock: Send + Sync {
-    /// Whether another process may have it by now.
+    /// Whether the lock may have expired, so that another process may hold it.
     fn is_lost(&self) -> bool;
     async fn release(self);
 }
 
-/// The turn did not come in time.
+/// The error for a deadline that passed while a member waited for its turn to change the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the timeout expired while the member waited for its turn. The members of a cluster are changed one at a time")]
 pub struct TurnTimeout;
 
-/// The turn. Give it back with [`Turn::end`]. If it is dropped, the cluster's lock expires a little later.
+/// One member's exclusive right to change the cluster. Release it with [`Turn::end`]. If it is dropped instead, the
+/// cluster's lock expires a little later.
 pub struct Turn<L> {
     _queue_guard: OwnedMutexGuard<()>,
     cluster_lock: Option<L>,
 }
 
 impl<L: ClusterLock> Turn<L> {
-    /// Waits for the turn among the calls of this process.
+    /// Waits until no other call in this process is changing the cluster, and takes the turn. The turn does not hold
+    /// the cluster's lock yet.
     ///
     /// # Errors
-    /// [`TurnTimeout`], if it does not come before the deadline.
+    ///
+    /// [`TurnTimeout`], if the deadline passes first.
     pub async fn take(session: &Session, deadline: Instant) -> Result<Self, TurnTimeout> {
         let place = timeout_at(deadline, session.wait_for_turn())
             .await
@@ -45,11 +48,13 @@ impl<L: ClusterLock> Turn<L> {
         self.cluster_lock.as_ref().is_some_and(|lock| !lock.is_lost())
     }
 
-    /// Takes the cluster's lock too, if the turn does not have it. Returns whether it was taken now. Then another process may just have
-    /// changed the cluster, and everything that was seen of it and of the member's server is old.
+    /// Acquires the cluster's lock with `take`, unless the turn holds it already. Returns `true` if this call acquired
+    /// it. In that case another process may just have changed the cluster, so all earlier observations of the cluster
+    /// and of the member's server are outdated.
     ///
     /// # Errors
-    /// The one of `take`.
+    ///
+    /// The error of `take`.
     pub async fn ensure_cluster_lock<E>(&mut self, take: impl Future<Output = Result<L, E>>) -> Result<bool, E> {
         if self.holds_cluster_lock() {
             return Ok(false);
@@ -58,14 +63,14 @@ impl<L: ClusterLock> Turn<L> {
         Ok(true)
     }
 
-    /// Gives the cluster's lock back, and keeps the place among the calls of this process.
+    /// Releases the cluster's lock, but keeps the turn among the calls of this process.
     pub async fn release_cluster_lock(&mut self) {
         if let Some(lock) = self.cluster_lock.take() {
             lock.release().await;
         }
     }
 
-    /// Gives the turn to the next one.
+    /// Releases the cluster's lock and the turn, so that the next waiting call can proceed.
     pub async fn end(mut self) {
         self.release_cluster_lock().await;
     }

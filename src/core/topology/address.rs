@@ -9,14 +9,14 @@ use super::names::HostName;
 /// The public address of a server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
-    /// It stays the same.
+    /// A fixed IP address.
     Ip(IpAddr),
-    /// A DNS name. Each server looks its IPv4 address up by itself, again and again.
+    /// A DNS name. Each server resolves it to an IPv4 address by itself, periodically.
     Name(HostName),
 }
 
 impl Address {
-    /// The address, if it is known without a lookup.
+    /// The IP address; `None` for a DNS name, which needs a lookup.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         match self {
@@ -25,7 +25,7 @@ impl Address {
         }
     }
 
-    /// The name, if it has one.
+    /// The DNS name; `None` for an IP address.
     #[must_use]
     pub fn dns_name(&self) -> Option<&HostName> {
         match self {
@@ -34,7 +34,8 @@ impl Address {
         }
     }
 
-    /// Says what to write, if the text is an address or a name with something around it, as other programs print them.
+    /// Suggests the correct spelling, if the text is an address or a DNS name with something around it, such as a
+    /// scheme or a port.
     #[must_use]
     pub fn suggest_correction(text: &str) -> Option<String> {
         type StripFn = fn(&str) -> Option<&str>;
@@ -62,7 +63,7 @@ impl Address {
         (is_right && !found.is_empty()).then(|| format!("{text:?} has {}. Write {bare:?}", found.join(" and ")))
     }
 
-    /// The same, with an IPv4 address that is written as an IPv6 one as what it is.
+    /// The address with an IPv4-mapped IPv6 address converted to IPv4. Other addresses and names are unchanged.
     #[must_use]
     pub fn to_canonical(&self) -> Self {
         match self {
@@ -113,7 +114,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The same as a socket's address, if it is known without a lookup.
+    /// The endpoint as a socket address; `None` if its host is a DNS name.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.address.ip()?, self.port))

@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use super::{Endpoint, Server, Topology};
 
-/// Clients that follow the member list use these URLs in place of those that they were given.
+/// Which kind of client URL the members advertise. Clients that follow the member list use these URLs in place of those
+/// that they were given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -14,12 +15,12 @@ pub enum AdvertisedUrlKind {
     #[default]
     Names,
     PrivateAddresses,
-    /// The private address of a server that other networks can't dial.
+    /// Public addresses, except for a server that other networks can't dial, which advertises its private address.
     PublicAddresses,
 }
 
 impl AdvertisedUrlKind {
-    /// The value of the attribute.
+    /// The kind as it is spelled in a configuration.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -36,7 +37,7 @@ impl AdvertisedUrlKind {
         format!("{scheme}://{}", Endpoint { address, port })
     }
 
-    /// The kind that gives exactly these URLs, which are by server. `None` for any other or mixed kind.
+    /// The kind that gives exactly these client URLs, which are keyed by server. `None` if no single kind does.
     #[must_use]
     pub fn infer_from_urls(topology: &Topology, urls: &BTreeMap<&str, &str>) -> Option<Self> {
         let fits = |kind: &Self| {
@@ -51,7 +52,8 @@ impl AdvertisedUrlKind {
             .find(fits)
     }
 
-    /// The servers that advertise an address which means another machine, or none, in the cluster's other networks.
+    /// The servers that advertise a private address, which leads to another machine, or to none, from the cluster's
+    /// other networks.
     #[must_use]
     pub fn servers_with_misleading_url(self, topology: &Topology) -> Vec<&str> {
         let is_private = |server: &&Server| {

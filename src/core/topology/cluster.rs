@@ -26,8 +26,8 @@ impl fmt::Display for Scheme {
     }
 }
 
-/// The servers of one cluster, checked as a whole: every server can dial every other one, and no two of them
-/// look the same to anybody.
+/// The servers of one cluster, validated as a whole: every server can dial every other one, and no two of them have the
+/// same endpoint in any view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     cluster_name: ClusterName,
@@ -41,19 +41,20 @@ pub struct Topology {
 pub struct PeerAddressView {
     /// The address of every server, by name.
     pub addresses: BTreeMap<ServerName, Address>,
-    /// The asymmetric `initial-cluster`: peer URLs with this view's addresses, sorted by name. A server whose address may change is in it with its
-    /// stable name.
+    /// The value of `initial-cluster` for this server: peer URLs with this view's addresses, sorted by name. A server
+    /// whose address may change appears with its stable name.
     pub initial_cluster: String,
-    /// The lines of the hosts file that make the stable names resolve to these addresses, sorted by name,
-    /// without line ends. A server whose address may change has ` # NAME` behind its line, and NAME in place of the address.
+    /// The lines of the hosts file that make the stable names resolve to these addresses, sorted by name, without line
+    /// ends. A server whose address may change has ` # NAME` behind its line, and NAME in place of the address.
     pub hosts_lines: Vec<String>,
 }
 
 impl Topology {
-    /// Checks a set of servers.
+    /// Validates a set of servers and builds their topology.
     ///
     /// # Errors
-    /// All problems that there are, not only the first, in the order of the servers' names.
+    ///
+    /// All problems, not only the first, in the order of the servers' names.
     pub fn new(
         cluster_name: ClusterName,
         domain: Domain,
@@ -119,22 +120,23 @@ impl Topology {
         &self.servers
     }
 
-    /// The hosts file has these names.
+    /// The name of each server, keyed by the stable DNS name that the hosts file has for it.
     #[must_use]
     pub fn servers_by_stable_name(&self) -> BTreeMap<String, &ServerName> {
         let names = self.servers.keys();
         names.map(|name| (self.domain.stable_name(name), name)).collect()
     }
 
-    /// The ports for peers, each once.
+    /// The distinct peer ports of all servers.
     #[must_use]
     pub fn peer_ports(&self) -> BTreeSet<u16> {
         self.servers.values().map(|server| server.peer_port).collect()
     }
 
-    /// The view of the server named `viewer`.
+    /// The addresses that the server named `viewer` uses for all servers.
     ///
     /// # Errors
+    ///
     /// [`ViewError::UnknownServer`] if there is no such server.
     pub fn peer_address_view(&self, viewer: &ServerName) -> Result<PeerAddressView, ViewError> {
         let viewer = self.server(viewer)?;
@@ -183,7 +185,8 @@ impl Topology {
         Ok(self.stable_url(self.server(server)?, |s| s.client_port))
     }
 
-    /// The `initial-cluster` with stable names, which is the same on all founders. They use it for their first start.
+    /// The value of `initial-cluster` with stable names, which is the same on all initial members. They use it for
+    /// their first start.
     #[must_use]
     pub fn initial_cluster_with_names(&self) -> String {
         let entries: Vec<String> = self
@@ -225,10 +228,11 @@ impl Topology {
         })
     }
 
-    /// Where one server dials another one's member.
+    /// The endpoint at which the server `from` dials the member on the server `to`.
     ///
     /// # Errors
-    /// If there is no such server, or no address by which the one reaches the other.
+    ///
+    /// If there is no such server, or no address by which `from` reaches `to`.
     pub fn peer_endpoint_from(&self, from: &str, to: &str) -> Result<Endpoint, ViewError> {
         let (_, peer) = self.find_server(to)?;
         let address = super::server::peer_address(self.find_server(from)?.1, peer)?;
@@ -281,7 +285,8 @@ fn check_addresses_and_ports(server: &Server, errors: &mut Vec<TopologyError>) {
     }
 }
 
-/// A hosts file would answer for such a name, and the address in it would never change.
+/// Refuses a public DNS name inside the cluster's own domain. The hosts file would resolve such a name, so its address
+/// would never change.
 fn check_public_name(server: &Server, domain: &Domain, errors: &mut Vec<TopologyError>) {
     let name = server.public_dns_name();
     if let Some(name) = name.filter(|name| name.as_str().ends_with(&format!(".{domain}"))) {
@@ -312,7 +317,8 @@ fn why_address_is_unusable(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// Every server is dialled by every other one, so one network needs no public addresses and two need all.
+/// Checks that every server has a public address or is `outbound_only`, if there are several networks. Every server is
+/// dialed by every other one, so only a single network needs no public addresses.
 fn check_public_addresses(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
     for server in sorted.iter().filter(|s| s.public_address.is_none() && !s.outbound_only) {
         if let Some(viewer) = sorted.iter().find(|v| v.network != server.network) {
@@ -325,7 +331,8 @@ fn check_public_addresses(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<T
     }
 }
 
-/// An outbound-only server needs a relay for its links, and links need a port of their own.
+/// Checks that each `outbound_only` server has a relay for its SSH links, and a peer port that nothing else in the
+/// cluster uses.
 fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let relays = sorted.iter().any(|server| server.is_relay());
     let ports = |server: &Server| [server.peer_port, server.client_port];
@@ -359,8 +366,8 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     }
 }
 
-/// A view depends on nothing but the viewer's network, so one look from each network is enough: the work grows
-/// with networks × servers.
+/// Checks that no two servers have the same endpoint in any view. A view depends only on the viewer's network, so one
+/// viewer from each network is enough: the work grows with networks × servers.
 fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let mut seen_networks: BTreeSet<&NetworkName> = BTreeSet::new();
     let mut reported: BTreeSet<(&ServerName, &ServerName, Endpoint)> = BTreeSet::new();
@@ -369,7 +376,7 @@ fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyErr
             continue;
         }
         let mut taken: BTreeMap<Endpoint, (&Server, ServerField)> = BTreeMap::new();
-        // The near ends of links have ports of their own.
+        // The local ends of links have ports of their own.
         for server in sorted
             .iter()
             .filter(|server| !server.is_reached_by_link_from(&viewer.network))
@@ -389,7 +396,7 @@ fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyErr
                     taken.insert(endpoint, (server, port_field));
                     continue;
                 };
-                // The same server twice, or two of one name: said already, by name.
+                // One server twice, or two servers of one name: that is already reported as its own error.
                 if first.name == server.name || !reported.insert((&first.name, &server.name, endpoint.clone())) {
                     continue;
                 }

@@ -6,23 +6,24 @@ use super::measurements::parse_milliseconds;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum DialResult {
-    /// The connection was opened; how long each handshake took, in ms: a round trip and very little more.
+    /// The connection was opened. The values are the durations of the TCP handshakes in ms, each very little more than
+    /// a round trip.
     Open(Vec<f64>),
-    /// The machine at the address refused it: nothing listens there.
+    /// The machine at the address refused the connection: nothing listens there.
     Refused,
-    /// No answer came within so many seconds.
+    /// No response came within this many seconds.
     TimedOut(u64),
-    /// A router said that there is no way.
+    /// A router reported that there is no route to the address.
     NoRoute,
-    /// The server has no program to connect with. That says nothing of the network.
+    /// The server has neither bash nor nc to connect with, so the result says nothing about the network.
     NoDialTool,
-    /// Anything else, with the system's error message.
+    /// The connection failed for another reason, with the system's error message.
     Failed(String),
 }
 
 impl DialResult {
-    /// From `<exit code> <message>` of a shell that dialled for `seconds` at most; an exit code of 0 has the handshakes' times
-    /// in ms in the place of the message. 124 is what `timeout` says.
+    /// Parses `<exit code> <message>` from a shell that dialed for at most `seconds`. With exit code 0, the handshakes'
+    /// times in ms take the place of the message. Exit code 124 comes from `timeout`.
     pub fn parse(text: &str, seconds: u64) -> Option<Self> {
         let (code, rest) = text.split_once(' ').unwrap_or((text, ""));
         let rest = rest.trim();

@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use super::address::Endpoint;
 use super::names::{HostName, ServerName};
 
-/// The danger of a public address in a cluster without TLS, and the safe ways.
+/// The text that explains the danger of a public address in a cluster without TLS, and the safe alternatives.
 pub const NO_TLS_PUBLIC_PORT_ADVICE: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
     connect the servers by a private tunnel and put them in one network, or restore a snapshot into a new cluster with TLS";
 
-/// Why a server can't be dialled from another one.
+/// Why a server can't be dialed from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
     /// The peer is in another network and has no public address.
@@ -28,7 +28,7 @@ pub enum ViewError {
     #[error("there is no server named {name}; the servers are: {known_servers}")]
     UnknownServer {
         name: String,
-        /// The names that there are, separated by commas.
+        /// The names of all servers, separated by commas.
         known_servers: String,
     },
 }
@@ -38,7 +38,7 @@ pub enum ViewError {
 pub enum AddressField {
     Private,
     Public,
-    /// `egress_addresses`, at this index.
+    /// The entry of `egress_addresses` at this index.
     Egress(usize),
 }
 
@@ -67,7 +67,7 @@ impl ServerField {
     }
 }
 
-/// One problem of a set of servers.
+/// One error in the validation of a cluster's servers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
     #[error("a cluster needs at least one server")]
@@ -82,14 +82,14 @@ pub enum TopologyError {
         address: IpAddr,
         reason: &'static str,
     },
-    /// A name whose address this cluster itself writes into hosts files.
+    /// The server's public address is a DNS name that this cluster itself writes into hosts files.
     #[error(
         "public_address of {server} is {name}, which is a name that the cluster gives to its own members. Use a name that resolves in DNS"
     )]
     PublicNameInClusterDomain { server: ServerName, name: HostName },
     #[error("{} of {server} is 0; a port must be between 1 and 65535", .field.attribute_name())]
     PortZero { server: ServerName, field: ServerField },
-    /// One server can't listen twice on one port.
+    /// The server's peer port and client port are the same, and etcd can't listen twice on one port.
     #[error("peer_port and client_port of {server} are both {port}; they must differ")]
     PeerPortEqualsClientPort { server: ServerName, port: u16 },
     /// A server has no public address, but a server in another network must connect to it.
@@ -103,7 +103,7 @@ pub enum TopologyError {
         has_tls: bool,
         /// The server without a public address.
         server: ServerName,
-        /// One of those who have to dial it.
+        /// One of the servers in other networks that have to dial `server`.
         viewer: ServerName,
     },
     /// Servers of other networks can reach a server neither directly nor by a link.
@@ -114,49 +114,50 @@ pub enum TopologyError {
     NoRelay {
         /// The server that can't be reached.
         server: ServerName,
-        /// One of those who have to dial it.
+        /// One of the servers in other networks that have to dial `server`.
         viewer: ServerName,
     },
-    /// The near end of a link would be at a port that is in use there.
+    /// The local end of an SSH link would listen at a port that is already in use on the other servers.
     #[error(
         "{server} is outbound_only, so servers in other networks reach its member through an SSH link, at port {port} (its peer_port) of their own \
          loopback address. {port_user} uses that port too. Give {server} a unique peer_port, such as {suggested_port}"
     )]
     LinkPortConflict {
-        /// The server that keeps links.
+        /// The `outbound_only` server that opens the SSH links.
         server: ServerName,
         port: u16,
-        /// The other user of the port.
+        /// The server or service that already uses the port.
         port_user: String,
-        /// A port that nothing in the cluster has.
+        /// A port that nothing in the cluster uses.
         suggested_port: u16,
     },
-    /// Two servers look the same from a third one, or from one of them: a connection to one may reach the other.
+    /// Two servers have the same address and port in the view of some server, so a connection to one may reach the
+    /// other.
     #[error(
         "from {viewer}, {first_server} ({} {}) and {second_server} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
          a different address or port",
         .first_address_field.attribute_name(), .first_port_field.attribute_name(), .second_address_field.attribute_name(), .second_port_field.attribute_name()
     )]
     SameEndpoint {
-        /// The server that would take one for the other; the first such.
+        /// The first server that would mistake one of the two servers for the other.
         viewer: ServerName,
         first_server: ServerName,
-        /// The field that its address comes from.
+        /// The field that the first server's address comes from.
         first_address_field: ServerField,
-        /// The port of it that clashes.
+        /// The field with the first server's conflicting port.
         first_port_field: ServerField,
         second_server: ServerName,
-        /// The field that its address comes from.
+        /// The field that the second server's address comes from.
         second_address_field: ServerField,
-        /// The port of it that clashes.
+        /// The field with the second server's conflicting port.
         second_port_field: ServerField,
-        /// Where both seem to be.
+        /// The address and port that both servers appear to have.
         endpoint: Endpoint,
     },
 }
 
 impl TopologyError {
-    /// The server whose attribute the problem is shown on, and the attribute; none if it is about the whole set.
+    /// The server and the attribute on which the error is shown; `None` if it is about the whole set of servers.
     #[must_use]
     pub fn server_and_field(&self) -> Option<(&ServerName, ServerField)> {
         match self {

@@ -11,11 +11,11 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The cluster's networks, seen as things that fail as a whole.
+/// The losses of servers and of whole networks that a cluster tolerates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailureDomains {
     pub voters: usize,
-    /// How many of them are a quorum.
+    /// How many voters form a quorum.
     pub quorum: usize,
     /// How many servers may be lost, whichever they are.
     pub tolerated_server_failures: usize,
@@ -26,25 +26,25 @@ pub struct FailureDomains {
     pub warnings: Vec<FailureDomainWarning>,
 }
 
-/// A layout that works, and is weaker than it looks.
+/// A warning about a layout of servers that works, but tolerates fewer failures than it seems to.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "layout-")]
 pub enum FailureDomainWarning {
     /// An even number of voters tolerates no more failures than one fewer would.
     EvenVoters { voters: usize },
-    /// Several networks, and the cluster stops with one of them.
+    /// The cluster has several networks, but loses its quorum if this one fails.
     CriticalNetwork {
         network: NetworkName,
-        /// How many voters are in it.
+        /// How many voters are in the critical network.
         voters_in_network: usize,
         voters: usize,
     },
-    /// Members of different networks reach each other through so few servers that the quorum is lost with these.
+    /// Members of different networks reach each other through so few relays that losing those loses the quorum.
     #[strum(serialize = "few-relays")]
     TooFewRelays {
-        /// How many servers take links.
+        /// How many servers accept SSH links.
         relays: usize,
-        /// How many servers may be lost.
+        /// How many servers may fail with a quorum left.
         tolerated_server_failures: usize,
     },
 }
@@ -81,15 +81,15 @@ impl fmt::Display for FailureDomainWarning {
     }
 }
 
-/// A voting member, as far as it matters here.
+/// The properties of a voting member that determine which failures the cluster tolerates.
 #[derive(Debug, Clone)]
 pub struct Voter {
     pub network: NetworkName,
-    /// Whether others reach it through links alone, which need a server that is not so.
+    /// Whether other networks reach the voter only through SSH links, which need a relay that is not `outbound_only`.
     pub outbound_only: bool,
 }
 
-/// The most of these that reach each other, if no other one is there.
+/// The size of the largest group among these voters that reach each other without any other server.
 fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize {
     let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();
     let mut relays = 0;

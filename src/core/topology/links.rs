@@ -1,7 +1,8 @@
 //! Links: how to reach members behind carrier-grade NAT, or behind a firewall that lets nothing in.
 //!
-//! Such a server is `outbound_only`. It keeps an SSH connection to each *relay*, a server of another network that can be reached. The relay then
-//! listens for the member at its own loopback. Two such servers of different networks reach each other through a relay.
+//! Such a server is `outbound_only`. It keeps an SSH connection to each *relay*, a server of another network that can
+//! be reached. The relay then listens for the member at its own loopback. Two such servers of different networks reach
+//! each other through a relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,11 +13,13 @@ use super::cluster::Topology;
 use super::names::ServerName;
 use super::server::{LINK_PORT, Server, peer_address};
 
-/// The ports of a k3s server that links lead to, each with the distance of its near end from `peer_port`.
+/// The ports of a k3s server that SSH links forward to, each with the offset from `peer_port` of the port at the link's
+/// local end.
 const K3S_FORWARDED_PORTS: [(u16, u16); 3] = [(2380, 0), (2379, 15_000), (6443, 20_000)];
-/// The `peer_port`s whose near ends neither meet each other, nor k3s' ports, nor those that Linux gives to clients.
+/// The values of `peer_port` that an `outbound_only` k3s server may have. With these, the local ends of links collide
+/// neither with each other, nor with k3s' ports, nor with Linux' ephemeral ports.
 pub const K3S_OUTBOUND_PEER_PORT_RANGE: RangeInclusive<u16> = 2384..=4999;
-/// k3s itself listens at [`LINK_PORT`].
+/// The port at which the relays of a k3s cluster accept SSH links. k3s itself listens at [`LINK_PORT`].
 pub const K3S_LINK_PORT: u16 = 2383;
 
 /// The traffic that the links of a cluster carry.
@@ -24,30 +27,31 @@ pub const K3S_LINK_PORT: u16 = 2383;
 pub enum LinkTraffic<'a> {
     /// Connections to the peer port of a server that is `outbound_only`.
     EtcdPeers,
-    /// All connections between such a k3s server and other networks, with the members' addresses. k3s' etcd wants the address of each peer in that peer's
-    /// certificate. A carrier's address is in none, and the loopback address is in all.
+    /// All connections between an `outbound_only` k3s server and other networks. The map has the members' addresses.
+    /// k3s' etcd requires each peer's source address to be in that peer's certificate. A carrier's address is in none,
+    /// and the loopback address is in all.
     K3s(&'a BTreeMap<ServerName, Ipv4Addr>),
 }
 
-/// One server's part in the links.
+/// The SSH links that one server accepts, opens and uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerLinks {
-    /// It is a relay: the servers that keep a link to it, with what they may do there.
+    /// If this server is a relay: the servers that open an SSH link to it, with their permissions.
     pub accepted_from: BTreeMap<ServerName, RelayPermissions>,
-    /// It keeps links to these relays, and its member is reached by them.
+    /// The SSH links that this server keeps open, by relay. Other networks reach its member through them.
     pub opened_to_relays: BTreeMap<ServerName, RelayConnection>,
-    /// The members that it reaches through a relay, each with its relays.
+    /// The members that this server reaches through a relay, each with its routes by relay.
     pub peers_via_relays: BTreeMap<ServerName, BTreeMap<ServerName, RelayConnection>>,
-    /// The places on its own loopback that lead to the peer ports of other members.
+    /// The loopback addresses and ports on this server that are forwarded to the peer ports of other members.
     pub local_ends: BTreeMap<ServerName, SocketAddr>,
 }
 
 /// A server's permissions at a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelayPermissions {
-    /// The ports of the relay's loopback at which it may listen.
+    /// The loopback ports on the relay at which the server may listen.
     pub listen_ports: BTreeSet<u16>,
-    /// The members that it may connect to.
+    /// The addresses and ports of members that the server may connect to through the relay.
     pub connect_targets: BTreeSet<SocketAddr>,
 }
 
@@ -56,12 +60,13 @@ pub struct RelayPermissions {
 pub struct RelayConnection {
     /// The relay's address and port.
     pub relay_endpoint: Endpoint,
-    /// Each place that listens at one end, with the place that the other end connects to.
+    /// The port forwards: each address that listens at one end of the connection, with the address that the other end
+    /// connects to.
     pub forwards: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl LinkTraffic<'_> {
-    /// The port at which relays take links.
+    /// The port at which relays accept SSH links.
     #[must_use]
     pub fn relay_port(self) -> u16 {
         match self {
@@ -77,7 +82,8 @@ impl LinkTraffic<'_> {
             || matches!(self, Self::K3s(_)) && viewer.is_reached_by_link_from(&peer.network)
     }
 
-    /// Each near end of a server, with the place on that server that it leads to. The first one is for its peer port.
+    /// The port forwards that lead to a server: each local end of a link, with its destination on that server. The
+    /// first one is for the peer port.
     #[must_use]
     pub fn forwards_to_server(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
         let port = server.peer_port;
@@ -87,7 +93,8 @@ impl LinkTraffic<'_> {
                 SocketAddr::new(server.private_address.to_canonical(), port),
             )];
         };
-        // Servers that can be reached all have one port. So each gets a loopback address that is as stable as its member's.
+        // Servers that can be reached all have one port. So each gets a loopback address that is as stable as its
+        // member's.
         let near = match members
             .get(&server.name)
             .filter(|_| !server.outbound_only)
@@ -101,7 +108,7 @@ impl LinkTraffic<'_> {
             .into()
     }
 
-    /// The forwards that lead to `peer` through `relay`, if that one leads there.
+    /// The port forwards that lead to `peer` through `relay`; `None` if that relay does not lead there.
     fn forwards_through_relay(self, relay: &Server, peer: &Server) -> Option<Vec<(SocketAddr, SocketAddr)>> {
         let ends = self.forwards_to_server(peer);
         if peer.is_reached_by_link_from(&relay.network) {
@@ -111,7 +118,7 @@ impl LinkTraffic<'_> {
     }
 }
 
-/// Each server's part in the links. Empty if all members can be reached.
+/// Computes the SSH links of each server. The map is empty if all members can be reached directly.
 #[must_use]
 pub fn links_by_server(topology: &Topology, traffic: LinkTraffic<'_>) -> BTreeMap<ServerName, ServerLinks> {
     let servers = || topology.servers().values();
@@ -176,7 +183,7 @@ pub fn links_by_server(topology: &Topology, traffic: LinkTraffic<'_>) -> BTreeMa
     all
 }
 
-/// For each server that is `outbound_only`: the servers that take its links.
+/// For each server that is `outbound_only`, the relays that accept its SSH links.
 #[must_use]
 pub fn relays_by_outbound_server(topology: &Topology) -> BTreeMap<ServerName, Vec<ServerName>> {
     let all = links_by_server(topology, LinkTraffic::EtcdPeers);
@@ -190,7 +197,7 @@ pub fn relays_by_outbound_server(topology: &Topology) -> BTreeMap<ServerName, Ve
     outbound.map(|server| (server.name.clone(), of(&server.name))).collect()
 }
 
-/// The near end of a link, at the loopback of the server that dials.
+/// The local end of an SSH link: this port at the loopback address of the server that dials.
 #[must_use]
 pub fn link_local_end(port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)

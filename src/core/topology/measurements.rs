@@ -1,16 +1,16 @@
 //! Checks the measurements that servers report. A server may send anything, so an implausible value counts as unknown.
 
-/// The longest time that anything here may have taken: a day, in ms.
+/// The longest duration that counts as a plausible measurement: a day, in ms.
 const MAX_PLAUSIBLE_MS: f64 = 86_400_000.0;
 
-/// A time in ms, if it is one.
+/// Parses a duration in ms; `None` unless it is a number between zero and a day.
 #[must_use]
 pub fn parse_milliseconds(text: &str) -> Option<f64> {
     let ms: f64 = text.trim().parse().ok()?;
     (0.0..=MAX_PLAUSIBLE_MS).contains(&ms).then_some(ms)
 }
 
-/// A time in seconds, in ms.
+/// Parses a duration in seconds, and returns it in ms; `None` unless it is a number between zero and a day.
 #[must_use]
 pub fn parse_seconds_as_ms(text: &str) -> Option<f64> {
     let seconds: f64 = text.trim().parse().ok()?;

@@ -4,16 +4,17 @@
 //!
 //! * [`address`](mod@address): where a server is reached from other networks.
 //! * [`advertised`]: the addresses that members advertise to clients.
-//! * [`names`]: the newtypes that everything else is spelled in.
+//! * [`names`]: the validated types for names.
 //! * [`server`]: one server as the user describes it.
-//! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`PeerAddressView`] of it.
-//! * [`diagram`]: a picture of it, as Mermaid and SVG.
+//! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`PeerAddressView`]
+//!   of it.
+//! * [`diagram`]: a picture of a topology, as Mermaid and SVG.
 //! * [`dial_result`]: the results of connecting to a server from another one.
 //! * [`failure_domains`]: which networks a cluster can lose.
 //! * [`links`]: how to reach members that accept no connections.
 //! * [`routes`]: the pairs whose addresses a change of the layout affects.
-//! * [`translation`]: addresses for an etcd that knows no names, and the rules that give it a view all the same.
-//! * [`measurements`]: numbers that servers say.
+//! * [`translation`]: addresses for an etcd that knows no names, and the NAT rules that give each server its view.
+//! * [`measurements`]: checks of the durations that servers report.
 //! * [`timing`]: heartbeat and election timeout, from round trips.
 //! * [`error`]: everything that can be wrong with a topology, by server and field.
 

@@ -1,4 +1,4 @@
-//! The newtypes of the field: a value of one of these types has been checked.
+//! Validated types for the names of servers, networks, clusters, domains and hosts.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,10 +20,11 @@ macro_rules! name {
         pub struct $type(String);
 
         impl $type {
-            /// Checks `text` and takes it as it is.
+            /// Validates `text`, and takes it unchanged.
             ///
             /// # Errors
-            /// [`NameError`] says which rule of the type it breaks.
+            ///
+            /// [`NameError`] with the rule that the text breaks.
             pub fn parse(text: &str) -> Result<Self, NameError> {
                 match $check(text) {
                     Ok(()) => Ok(Self(text.to_owned())),
@@ -31,7 +32,7 @@ macro_rules! name {
                 }
             }
 
-            /// The text.
+            /// The name as a string.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -102,8 +103,8 @@ name!(
 );
 
 name!(
-    /// A DNS name of a server, such as `home.example.net`. It has two labels at least: a search domain, which completes a single one, differs
-    /// between servers.
+    /// A DNS name of a server, such as `home.example.net`. It has two labels at least: a search domain, which completes
+    /// a single one, differs between servers.
     HostName,
     "DNS name",
     check_host_name

@@ -11,11 +11,12 @@ pub struct ChangedRoute {
     pub to: String,
     pub old_endpoint: Endpoint,
     pub new_endpoint: Endpoint,
-    /// Whether `new` is the near end of an SSH link.
+    /// Whether the new endpoint is the local end of an SSH link.
     pub uses_ssh_link: bool,
 }
 
-/// The pairs of both layouts that get another address or port. The near end of a link hides the addresses, so such a pair counts if either server changes.
+/// The directed pairs that are in both topologies, and get another address or port. The local end of a link hides the
+/// addresses, so such a pair counts if the addresses of either server change.
 pub fn changed_routes(before: &Topology, after: &Topology) -> Vec<ChangedRoute> {
     let route = |from: &Server, to: &Server| {
         let (from_name, to_name) = (from.name.as_str(), to.name.as_str());

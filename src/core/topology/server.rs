@@ -1,4 +1,4 @@
-//! One server, and the one rule that says by which address it is dialled.
+//! One server, and the rule that determines by which address it is dialed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -9,50 +9,51 @@ use super::names::{HostName, NetworkName, ServerName};
 /// One machine, as the user describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// Its name, and that of the member on it.
+    /// The name of the server, and of the member on it.
     pub name: ServerName,
-    /// The network it is in. Servers of one network reach each other by private address.
+    /// The server's network. Servers of one network reach each other by private address.
     pub network: NetworkName,
-    /// Its address in its own network; on one of its interfaces.
+    /// The server's address in its own network, which is on one of its interfaces.
     pub private_address: IpAddr,
-    /// The address by which servers of other networks reach it, often on a router in front of it.
+    /// The address by which servers of other networks reach this one, often on a router in front of it.
     pub public_address: Option<Address>,
-    /// The addresses that its outgoing connections come from where they differ from the above. Only etcd 3.4 needs
-    /// them, as subject alternative names.
+    /// The source addresses of the server's outgoing connections, if they differ from its private and public address.
+    /// Only etcd 3.4 needs them, as subject alternative names.
     pub egress_addresses: Vec<IpAddr>,
-    /// Whether servers of other networks can't open connections to its member. It keeps links to them then (see [`super::links`]).
+    /// Whether servers of other networks can't open connections to this server's member. The server then keeps SSH
+    /// links open to them (see [`super::links`]).
     pub outbound_only: bool,
-    /// Whether its links lead to its SSH server too.
+    /// Whether the server's links also forward connections to its SSH server.
     pub link_forwards_ssh: bool,
-    /// The TCP port of its peer URL (etcd's default: 2380).
+    /// The TCP port of the member's peer URL (etcd's default: 2380).
     pub peer_port: u16,
-    /// The TCP port of its client URL (etcd's default: 2379).
+    /// The TCP port of the member's client URL (etcd's default: 2379).
     pub client_port: u16,
 }
 
-/// The port at which a server takes links of others.
+/// The port at which a relay accepts the SSH links of other servers.
 pub const LINK_PORT: u16 = 2382;
 
 impl Server {
-    /// Its public address, if that is no name.
+    /// The server's public address, if it is an IP address and not a DNS name.
     #[must_use]
     pub fn public_ip(&self) -> Option<IpAddr> {
         self.public_address.as_ref().and_then(Address::ip)
     }
 
-    /// Its public address, if that is a name. The address behind it may change.
+    /// The server's public address, if it is a DNS name. The IP address behind it may change.
     #[must_use]
     pub fn public_dns_name(&self) -> Option<&HostName> {
         self.public_address.as_ref().and_then(Address::dns_name)
     }
 
-    /// Whether others can keep links to this server.
+    /// Whether `outbound_only` servers can open SSH links to this server.
     #[must_use]
     pub fn is_relay(&self) -> bool {
         !self.outbound_only && self.public_address.is_some()
     }
 
-    /// The loopback address at which its member answers.
+    /// The loopback address at which the server's member responds, in the family of its private address.
     #[must_use]
     pub fn loopback_address(&self) -> IpAddr {
         if self.private_address.is_ipv6() {
@@ -62,7 +63,8 @@ impl Server {
         }
     }
 
-    /// All addresses of the machine: `::` takes IPv4 connections as well, so it is right for servers that have both.
+    /// The wildcard address that covers all addresses of the machine. `::` accepts IPv4 connections as well, so it is
+    /// right for servers that have both.
     #[must_use]
     pub fn wildcard_address(&self) -> IpAddr {
         let v6 = self.private_address.is_ipv6() || self.public_ip().is_some_and(|address| address.is_ipv6());
@@ -73,8 +75,8 @@ impl Server {
         }
     }
 
-    /// Where its member listens for peers. A public address may be one of the machine's own or a NAT's in front, so a
-    /// server that has one listens on all its addresses; certificates keep strangers out.
+    /// The address and port at which the member listens for peers. A public address may be the machine's own or that of
+    /// a NAT in front, so a server that has one listens on all its addresses. Certificates keep others out.
     #[must_use]
     pub fn peer_listen_address(&self) -> SocketAddr {
         let address = if self.public_address.is_some() {
@@ -85,7 +87,8 @@ impl Server {
         SocketAddr::new(address, self.peer_port)
     }
 
-    /// The port of a relay's loopback that leads to its SSH server, if its links do.
+    /// The loopback port on a relay that is forwarded to this server's SSH server; `None` if its links don't forward
+    /// SSH.
     #[must_use]
     pub fn ssh_port_on_relay(&self) -> Option<u16> {
         let port = self.peer_port;
@@ -93,14 +96,14 @@ impl Server {
         (self.outbound_only && self.link_forwards_ssh).then_some(near)
     }
 
-    /// Whether servers of `network` reach its member through a link that it keeps.
+    /// Whether servers of `network` reach this server's member through an SSH link that it keeps open.
     #[must_use]
     pub fn is_reached_by_link_from(&self, network: &NetworkName) -> bool {
         self.outbound_only && *network != self.network
     }
 
-    /// The address by which servers of `network` dial this one: private within its own network, else public. The near end of a link is at
-    /// the loopback of the one that dials.
+    /// The address by which servers of `network` dial this one: private within its own network, else public, or the
+    /// dialer's own loopback address for an SSH link. `None` if a public address is needed and missing.
     #[must_use]
     pub fn address_from_network(&self, network: &NetworkName) -> Option<Address> {
         if *network == self.network {
@@ -114,7 +117,7 @@ impl Server {
 }
 
 /// The address by which `viewer` dials `peer`: itself and the servers of its own network by private address,
-/// everybody else by public address.
+/// all others by public address.
 ///
 /// # Errors
 /// [`ViewError::NoPublicAddress`] if `peer` is in another network and has no public address.

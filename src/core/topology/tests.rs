@@ -209,7 +209,7 @@ fn a_large_topology_is_checked_fast() {
 }
 
 prop_compose! {
-    /// Servers whose addresses differ by construction where they must.
+    /// Generates servers that form a valid topology, because their addresses are distinct by construction.
     fn any_valid_servers()(networks in prop::collection::vec(0u8..4, 1..9), v6 in prop::collection::vec(any::<bool>(), 9)) -> Vec<Server> {
         networks.iter().enumerate().map(|(i, network)| {
             let (private, public) = if v6[i] {
@@ -263,10 +263,10 @@ proptest! {
             s
         }).collect();
         let unique = |viewer: &Server| {
-            let mut seen = std::collections::BTreeSet::new();
+            let mut observation = std::collections::BTreeSet::new();
             servers.iter().all(|peer| match peer_address(viewer, peer) {
                 Err(_) => false,
-                Ok(a) => seen.insert((a.clone(), peer.peer_port)) & seen.insert((a, peer.client_port)),
+                Ok(a) => observation.insert((a.clone(), peer.peer_port)) & observation.insert((a, peer.client_port)),
             })
         };
         prop_assert_eq!(topology(servers.clone()).is_ok(), servers.iter().all(unique));

@@ -1,28 +1,30 @@
 //! etcd's heartbeat interval and election timeout, from the round trips between servers.
 
-/// etcd's own defaults, which fit members that are close to each other.
+/// etcd's default heartbeat interval and election timeout, which fit members that are close to each other.
 pub const ETCD_DEFAULT_TIMING: RaftTiming = RaftTiming {
     heartbeat_interval_ms: 100,
     election_timeout_ms: 1000,
 };
-/// etcd refuses to start with a longer election timeout (`embed/config.go`).
+/// The longest election timeout with which etcd starts (`embed/config.go`).
 pub const MAX_ELECTION_TIMEOUT_MS: u32 = 50_000;
-/// A shorter election timeout is less than one slow write to a disk.
+/// The shortest election timeout that is accepted. A shorter one would be less than one slow write to a disk.
 pub const MIN_ELECTION_TIMEOUT_MS: u32 = 50;
 
-/// etcd refuses to start with an election timeout of fewer heartbeats (`embed/config.go`).
+/// The fewest heartbeat intervals that an election timeout must span. etcd refuses to start with fewer
+/// (`embed/config.go`).
 pub const MIN_HEARTBEATS_PER_ELECTION: u32 = 5;
 
 /// The election timeout that k3s gives its embedded etcd.
 pub const K3S_ELECTION_TIMEOUT_MS: u32 = 5000;
 
-/// How long a connection between peers may receive nothing before it counts as silent. It is etcd's own limit for a request, in whole seconds.
+/// How long a connection between peers may receive nothing before it counts as silent. It is etcd's own limit for a
+/// request, in whole seconds.
 #[must_use]
 pub fn peer_idle_timeout_ms(election_ms: u32) -> u32 {
     (5000 + 2 * election_ms.min(MAX_ELECTION_TIMEOUT_MS)).next_multiple_of(1000)
 }
 
-/// How often the leader says that it is there, and how long a follower waits for that. The same on all members.
+/// etcd's heartbeat interval and election timeout, which are the same on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTiming {
     pub heartbeat_interval_ms: u32,
@@ -30,12 +32,13 @@ pub struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// By etcd's rule (its guide on tuning): a heartbeat about as long as the longest round trip, an election timeout ten times as
-    /// long or more; never below the defaults, and never above what etcd starts with.
+    /// Computes the timing from the longest round trip, by etcd's tuning guide: a heartbeat interval of about one round
+    /// trip, and an election timeout of at least ten. The values are never below the defaults, and never above what
+    /// etcd starts with.
     #[must_use]
     pub fn for_round_trip(longest_ms: f64) -> Self {
         let limit = f64::from(MAX_ELECTION_TIMEOUT_MS / MIN_HEARTBEATS_PER_ELECTION);
-        // A measurement that makes no sense is none.
+        // An implausible measurement counts as none.
         let longest = if longest_ms.is_finite() {
             longest_ms.clamp(0.0, limit)
         } else {
@@ -49,7 +52,7 @@ impl RaftTiming {
         }
     }
 
-    /// The longer of both, each for itself.
+    /// Combines two timings: the longer heartbeat interval and the longer election timeout.
     #[must_use]
     pub fn max_per_field(self, other: Self) -> Self {
         Self {
@@ -58,7 +61,8 @@ impl RaftTiming {
         }
     }
 
-    /// With what the user chose in the place of what was computed; the other one follows as far as etcd needs it to.
+    /// Replaces the computed values with those that the user set. If only one is set, the other is adjusted as far as
+    /// etcd requires.
     #[must_use]
     pub fn with_overrides(self, heartbeat_interval_ms: Option<u32>, election_timeout_ms: Option<u32>) -> Self {
         match (heartbeat_interval_ms, election_timeout_ms) {
@@ -84,17 +88,17 @@ impl RaftTiming {
     }
 }
 
-/// To the nearest multiple.
+/// Rounds `ms` to the nearest multiple of `multiple`.
 fn round_to_multiple(ms: f64, multiple: u32) -> u32 {
     to_u32((ms / f64::from(multiple)).round()) * multiple
 }
 
-/// To the next multiple.
+/// Rounds `ms` up to the next multiple of `multiple`.
 fn round_up_to_multiple(ms: f64, multiple: u32) -> u32 {
     to_u32((ms / f64::from(multiple)).ceil()) * multiple
 }
 
-/// Of a number that is small and not negative.
+/// Converts a small, non-negative number to `u32`.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 fn to_u32(number: f64) -> u32 {
     number as u32

@@ -1,8 +1,9 @@
-//! Addresses for an etcd that knows its peers by IP address alone, as the one in k3s does: names can't give it a view, so what it dials is
-//! translated underneath.
+//! Address translation (NAT) for an etcd that knows its peers only by IP address, as the one in k3s does. DNS names
+//! can't give each server its own view, so the addresses that etcd dials are translated instead.
 //!
-//! Every member has one address that all servers use. It is the private one if that is unique, or else a virtual one from a pool. On each server,
-//! connections to a member's address are sent to the address by which this server reaches it.
+//! Every member has one address that all servers use. It is the private one if that is unique, or else a virtual one
+//! from a pool. On each server, connections to a member's address are sent to the address by which this server reaches
+//! it.
 
 mod hairpin;
 mod rules;
@@ -16,14 +17,14 @@ use super::links::{K3S_OUTBOUND_PEER_PORT_RANGE, LinkTraffic};
 use super::names::{ClusterName, ServerName};
 use super::server::Server;
 
-/// The ports of an embedded etcd: for clients and for peers. They can't be changed there.
+/// The client port and the peer port of k3s' embedded etcd. They can't be changed.
 pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
 
 pub const WIREGUARD_PORT: u16 = 51_820;
-/// metrics-server dials it at the public address of each node.
+/// The kubelet's port, which metrics-server dials at the public address of each node.
 pub const KUBELET_PORT: u16 = 10_250;
 
-/// Ranges that k3s gives to pods and services unless told otherwise.
+/// The address ranges that k3s gives to pods and services by default.
 const DEFAULT_POD_AND_SERVICE_CIDRS: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"];
 
 /// A range of addresses for members whose servers' own addresses are not unique.
@@ -34,7 +35,7 @@ pub struct VirtualAddressPool {
 }
 
 impl VirtualAddressPool {
-    /// Reads a range such as `100.64.77.0/24`.
+    /// Parses a range such as `100.64.77.0/24`.
     ///
     /// # Errors
     /// [`TranslationError::InvalidPool`].
@@ -74,7 +75,7 @@ impl VirtualAddressPool {
         self.contains(Ipv4Addr::from(other.network_address)) || other.contains(Ipv4Addr::from(self.network_address))
     }
 
-    /// Its addresses, without the first and the last, which are no machine's.
+    /// The pool's usable addresses: all but the first and the last.
     fn host_addresses(self) -> impl Iterator<Item = Ipv4Addr> {
         (self.network_address + 1..self.network_address + self.host_mask()).map(Ipv4Addr::from)
     }
@@ -83,10 +84,10 @@ impl VirtualAddressPool {
 /// Why the addresses of a set of servers can't be translated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TranslationError {
-    /// The pool is no range.
+    /// The pool is not a valid IPv4 range.
     #[error("{text:?} is not a valid pool of virtual addresses: {reason}. Write a range such as \"100.64.77.0/24\"")]
     InvalidPool { text: String, reason: &'static str },
-    /// Pods or services have these addresses.
+    /// The pool overlaps a range that k3s gives to pods or services.
     #[error(
         "the pool overlaps {range}, which k3s gives to pods and services. Choose a pool that nothing else in your networks uses"
     )]
@@ -110,15 +111,15 @@ pub enum TranslationError {
         field: AddressField,
         address: IpAddr,
     },
-    /// The near ends of a server's links would meet other ports.
+    /// The `peer_port` of an `outbound_only` server would make the local ends of its links collide with other ports.
     #[error("server {server} is outbound_only: give it a peer_port from {} to {}", K3S_OUTBOUND_PEER_PORT_RANGE.start(), K3S_OUTBOUND_PEER_PORT_RANGE.end())]
     PeerPortOutOfLinkRange { server: ServerName },
-    /// No server can take its links.
+    /// No server can act as the relay for this `outbound_only` server.
     #[error(
         "server {server} is outbound_only: it needs a relay for its SSH link. Add a server that is not outbound_only in a different network"
     )]
     NoRelay { server: ServerName },
-    /// The embedded etcd has its ports and no others.
+    /// The server has a peer port or client port other than the fixed ones of k3s' embedded etcd.
     #[error(
         "server {server}: the embedded etcd of k3s always uses port 2379 for clients and 2380 for peers, so port {port} can't be used. Leave that port at \
          its default"
@@ -131,7 +132,7 @@ pub enum TranslationError {
 }
 
 impl TranslationError {
-    /// The server and the field that it is about, where there is one.
+    /// The server and the field that the error is about; `None` if it is about the pool.
     #[must_use]
     pub fn server_and_field(&self) -> Option<(&ServerName, ServerField)> {
         match self {
@@ -146,7 +147,7 @@ impl TranslationError {
     }
 }
 
-/// The members' addresses of a set of servers, and what each server makes of them.
+/// The member addresses of a k3s cluster's servers, from which each server's NAT rules are computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressTranslation {
     cluster_name: ClusterName,
@@ -155,18 +156,19 @@ pub struct AddressTranslation {
     join_ports: Vec<u16>,
 }
 
-/// A server's addresses of IPv4.
+/// A server's private and public IPv4 address.
 struct Ipv4Addresses {
     private: Ipv4Addr,
     public: Option<Ipv4Addr>,
 }
 
 impl AddressTranslation {
-    /// Gives every server's member its address. `assigned` has all earlier assignments, which stay because etcd has stored them. An address that has just
-    /// become free is not reused.
+    /// Assigns an address to every server's member. `assigned` has all earlier assignments, which are kept because etcd
+    /// has stored them. An address that has just become free is not reused.
     ///
     /// # Errors
-    /// All problems that there are.
+    ///
+    /// All problems, not only the first.
     pub fn new(
         topology: &Topology,
         pool: VirtualAddressPool,
@@ -236,7 +238,8 @@ impl AddressTranslation {
         })
     }
 
-    /// For a k3s with a `datastore`. It has no members, so only the rules for pods and flannel remain.
+    /// The translation for a k3s cluster with a `datastore`. It has no etcd members, so only the rules for pods and
+    /// flannel remain.
     #[must_use]
     pub fn without_members(topology: &Topology, join_ports: &[u16]) -> Self {
         Self {
@@ -247,7 +250,7 @@ impl AddressTranslation {
         }
     }
 
-    /// The address of every server's member, the same for everybody.
+    /// The address of each server's member, which is the same on all servers.
     #[must_use]
     pub fn member_addresses(&self) -> &BTreeMap<ServerName, Ipv4Addr> {
         &self.member_addresses
@@ -264,7 +267,7 @@ impl AddressTranslation {
         LinkTraffic::K3s(&self.member_addresses)
     }
 
-    /// The peer URL of every server's member, as etcd has it.
+    /// The name of each server, keyed by its member's peer URL as etcd has it.
     #[must_use]
     pub fn servers_by_peer_url(&self) -> BTreeMap<String, String> {
         let urls = self.member_addresses.iter();
@@ -272,7 +275,8 @@ impl AddressTranslation {
             .collect()
     }
 
-    /// The extra address that a server needs, if its member's address is not its private one.
+    /// The virtual address that a server needs in addition to its private one; `None` if its member uses the private
+    /// address.
     #[must_use]
     pub fn extra_member_address(&self, server: &ServerName) -> Option<Ipv4Addr> {
         let place = ipv4_addresses(self.servers.get(server)?)?;
@@ -280,19 +284,21 @@ impl AddressTranslation {
         (member != place.private).then_some(member)
     }
 
-    /// Each server whose member address is the private address of a neighbour, with that neighbour. It takes the neighbour's packets for its own.
+    /// The servers whose member address is the private address of a neighbor in the same network, each with that
+    /// neighbor and the address. Such a server takes the neighbor's packets for its own.
     #[must_use]
     pub fn servers_shadowing_a_neighbor(&self) -> Vec<(&ServerName, &ServerName, Ipv4Addr)> {
         let shadowed = self.servers.iter().filter_map(|(name, server)| {
             let address = self.extra_member_address(name)?;
             let mut near = self.servers.values().filter(|other| other.network == server.network);
-            let neighbour = near.find(|other| as_ipv4(other.private_address) == Some(address))?;
-            Some((name, &neighbour.name, address))
+            let neighbor = near.find(|other| as_ipv4(other.private_address) == Some(address))?;
+            Some((name, &neighbor.name, address))
         });
         shadowed.collect()
     }
 
-    /// The addresses that `viewer` reaches the members at, by their servers. Its own is its member's.
+    /// The real address at which `viewer` reaches each member, by server. For the viewer itself, it is its member
+    /// address.
     #[must_use]
     pub fn nat_targets(&self, viewer: &ServerName) -> BTreeMap<ServerName, Ipv4Addr> {
         let Some(from) = self.servers.get(viewer) else {
@@ -310,7 +316,8 @@ impl AddressTranslation {
         self.servers.iter().filter_map(target).collect()
     }
 
-    /// The extra addresses in a server's certificates: the visible sources and destinations of its connections.
+    /// The extra IP addresses for a server's certificates: its private, public and egress addresses, which peers see as
+    /// source or destination.
     #[must_use]
     pub fn subject_alternative_names(&self, server: &ServerName) -> Vec<IpAddr> {
         let Some(one) = self.servers.get(server) else {
@@ -325,14 +332,14 @@ impl AddressTranslation {
         names
     }
 
-    /// The name of the table that holds a server's rules.
+    /// The name of the nftables table that holds a server's rules.
     #[must_use]
     pub fn nft_table(&self) -> String {
         nft_table_name(&self.cluster_name)
     }
 }
 
-/// The name of a cluster's table. No cluster's name has an underscore, so no two clusters have one table.
+/// The name of a cluster's nftables table. No cluster's name has an underscore, so no two clusters share a table.
 #[must_use]
 pub fn nft_table_name(cluster: &ClusterName) -> String {
     format!("etcd_k3s_{}", cluster.as_str().replace('-', "_"))

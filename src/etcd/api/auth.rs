@@ -1,4 +1,4 @@
-//! Users, roles, and whether they matter.
+//! The API calls for users, roles, and whether authentication is enabled.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,9 +26,10 @@ struct AuthStatus {
 }
 
 impl MemberApi {
-    /// Whether access control is on.
+    /// Whether etcd's authentication (RBAC) is enabled.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn auth_enabled(&self, timeout: Duration) -> Result<bool, ApiError> {
         // AuthStatus goes through the log of all members, and one of 3.4 panics at an entry that it does not know.
@@ -39,7 +40,7 @@ impl MemberApi {
             self.channel.clone(),
             response_limits::MAX_RESPONSE_BYTES,
         ));
-        let asked = async {
+        let queried = async {
             let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
             client.ready().await.map_err(unready)?;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
@@ -50,10 +51,11 @@ impl MemberApi {
                 .into_inner()
                 .enabled)
         };
-        self.call_with_timeout("auth status", timeout, asked).await
+        self.call_with_timeout("auth status", timeout, queried).await
     }
 
-    /// Logs in with an empty name. The member logs that as a failed login.
+    /// Returns whether authentication is enabled, by a login with an empty name, which works on etcd 3.4 too. The
+    /// member logs that as a failed login.
     async fn probe_auth_with_empty_login(&self, timeout: Duration) -> Result<bool, ApiError> {
         let mut client = self.client().auth_client();
         match self
@@ -71,9 +73,10 @@ impl MemberApi {
         }
     }
 
-    /// Switches access control off.
+    /// Disables etcd's authentication.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn auth_disable(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
@@ -89,8 +92,8 @@ impl MemberApi {
     pub async fn role_permissions(&self, name: &str, timeout: Duration) -> Result<Option<Permissions>, ApiError> {
         let mut client = self.client();
         match self.call_with_timeout("role get", timeout, client.role_get(name)).await {
-            Ok(answer) => {
-                let permissions = answer.permissions();
+            Ok(response) => {
+                let permissions = response.permissions();
                 let one = |one: &Permission| {
                     (
                         KeyRange::from_bytes(one.key(), one.range_end()),
@@ -104,22 +107,25 @@ impl MemberApi {
         }
     }
 
-    /// The roles of a user, if there is one.
+    /// A user's roles. `None` if the user does not exist.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn user_roles(&self, name: &str, timeout: Duration) -> Result<Option<BTreeSet<String>>, ApiError> {
         let mut client = self.client();
         match self.call_with_timeout("user get", timeout, client.user_get(name)).await {
-            Ok(answer) => Ok(Some(answer.roles().iter().cloned().collect())),
+            Ok(response) => Ok(Some(response.roles().iter().cloned().collect())),
             Err(error) if error.is_rejected_for(RejectionReason::NoSuchUser) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Changes users or roles. `password`: that of a user which is to have one.
+    /// Makes one call that changes users or roles, or enables authentication. `password` is used by the calls that set
+    /// a user's password.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn perform_auth_call(
         &self,
@@ -131,12 +137,12 @@ impl MemberApi {
         let password = password.map_or(String::new(), |secret| secret.expose().to_owned());
         match call {
             AuthCall::AddRole(role) => {
-                let asked = client.role_add(role.as_str());
-                self.call_with_timeout("role add", timeout, asked).await.map(drop)
+                let queried = client.role_add(role.as_str());
+                self.call_with_timeout("role add", timeout, queried).await.map(drop)
             }
             AuthCall::DeleteRole(role) => {
-                let asked = client.role_delete(role.as_str());
-                self.call_with_timeout("role delete", timeout, asked).await.map(drop)
+                let queried = client.role_delete(role.as_str());
+                self.call_with_timeout("role delete", timeout, queried).await.map(drop)
             }
             AuthCall::GrantPermission(role, range, access) => {
                 let kind = match access {
@@ -145,15 +151,15 @@ impl MemberApi {
                     AccessLevel::ReadWrite => PermissionType::Readwrite,
                 };
                 let permission = Permission::new(kind, range.key()).with_range_end(range.end());
-                let asked = client.role_grant_permission(role.as_str(), permission);
-                self.call_with_timeout("role grant-permission", timeout, asked)
+                let queried = client.role_grant_permission(role.as_str(), permission);
+                self.call_with_timeout("role grant-permission", timeout, queried)
                     .await
                     .map(drop)
             }
             AuthCall::RevokePermission(role, range) => {
                 let options = RoleRevokePermissionOptions::new().with_range_end(range.end());
-                let asked = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
-                self.call_with_timeout("role revoke-permission", timeout, asked)
+                let queried = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
+                self.call_with_timeout("role revoke-permission", timeout, queried)
                     .await
                     .map(drop)
             }
@@ -162,33 +168,33 @@ impl MemberApi {
                 has_password: false,
             } => {
                 let options = UserAddOptions::new().with_no_pwd();
-                let asked = client.user_add(user.as_str(), "", Some(options));
-                self.call_with_timeout("user add", timeout, asked).await.map(drop)
+                let queried = client.user_add(user.as_str(), "", Some(options));
+                self.call_with_timeout("user add", timeout, queried).await.map(drop)
             }
             AuthCall::AddUser {
                 user,
                 has_password: true,
             } => {
-                let asked = client.user_add(user.as_str(), password, None);
-                self.call_with_timeout("user add", timeout, asked).await.map(drop)
+                let queried = client.user_add(user.as_str(), password, None);
+                self.call_with_timeout("user add", timeout, queried).await.map(drop)
             }
             AuthCall::DeleteUser(user) => {
-                let asked = client.user_delete(user.as_str());
-                self.call_with_timeout("user delete", timeout, asked).await.map(drop)
+                let queried = client.user_delete(user.as_str());
+                self.call_with_timeout("user delete", timeout, queried).await.map(drop)
             }
             AuthCall::ChangePassword(user) => {
-                let asked = client.user_change_password(user.as_str(), password);
-                self.call_with_timeout("user passwd", timeout, asked).await.map(drop)
+                let queried = client.user_change_password(user.as_str(), password);
+                self.call_with_timeout("user passwd", timeout, queried).await.map(drop)
             }
             AuthCall::GrantRole(user, role) => {
-                let asked = client.user_grant_role(user.as_str(), role.as_str());
-                self.call_with_timeout("user grant-role", timeout, asked)
+                let queried = client.user_grant_role(user.as_str(), role.as_str());
+                self.call_with_timeout("user grant-role", timeout, queried)
                     .await
                     .map(drop)
             }
             AuthCall::RevokeRole(user, role) => {
-                let asked = client.user_revoke_role(user.as_str(), role.as_str());
-                self.call_with_timeout("user revoke-role", timeout, asked)
+                let queried = client.user_revoke_role(user.as_str(), role.as_str());
+                self.call_with_timeout("user revoke-role", timeout, queried)
                     .await
                     .map(drop)
             }

@@ -1,5 +1,6 @@
-//! Calls that meet a change of users or roles. etcd notes who asks, and refuses the call without effect if users or roles have changed until
-//! it performs it: `ErrAuthOldRevision` in its `server/auth/store.go`.
+//! Retries calls that race with a change of users or roles. etcd records the auth revision with a call, and rejects the
+//! call without effect if users or roles change before it is applied: `ErrAuthOldRevision` in its
+//! `server/auth/store.go`.
 
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use super::rejection_reason::RejectionReason;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Makes a call again for as long as etcd refuses it for that reason. The caller has a time-out around it.
+/// Repeats a call for as long as etcd rejects it with `ErrAuthOldRevision`. The caller must apply a timeout.
 ///
 /// # Errors
-/// Those of `ask`, and of the answer's body.
+///
+/// Those of sending the request and of reading the response's body.
 pub(super) async fn retry_on_old_auth_revision<F>(
     request: Request<Body>,
     ask: impl Fn(Request<Body>) -> F,
@@ -31,10 +33,10 @@ where
     let body = body.collect().await?.to_bytes();
     loop {
         let again = Request::from_parts(question.clone(), Body::new(Full::new(body.clone())));
-        let (answer, body) = ask(again).await?.into_parts();
+        let (response, body) = ask(again).await?.into_parts();
         let body = body.collect().await?;
-        if !is_old_auth_revision_error(&answer.headers) && !body.trailers().is_some_and(is_old_auth_revision_error) {
-            return Ok(Response::from_parts(answer, Body::new(body)));
+        if !is_old_auth_revision_error(&response.headers) && !body.trailers().is_some_and(is_old_auth_revision_error) {
+            return Ok(Response::from_parts(response, Body::new(body)));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -45,7 +47,8 @@ fn is_old_auth_revision_error(headers: &HeaderMap) -> bool {
         .is_some_and(|status| RejectionReason::from_message(status.message()) == Some(RejectionReason::OldAuthRevision))
 }
 
-/// Leases are kept alive, and snapshots fetched, over streams.
+/// Whether the gRPC method at `path` belongs to a service with only single responses, and so can be retried. Lease
+/// keep-alives and snapshots use streams.
 fn is_unary_call(path: &str) -> bool {
     ["/etcdserverpb.KV/", "/etcdserverpb.Auth/", "/etcdserverpb.Cluster/"]
         .iter()
@@ -61,7 +64,8 @@ mod tests {
 
     use super::*;
 
-    /// How often a call is made where etcd refuses it this often, with its status before or after a body.
+    /// Counts the attempts of a call that etcd rejects `refusals` times, with the status in the headers or, if `after`,
+    /// in the trailers.
     async fn count_attempts(path: &str, refusals: usize, message: &str, after: bool) -> usize {
         let made = AtomicUsize::new(0);
         let made = &made;

@@ -9,17 +9,18 @@ use super::response_limits;
 use super::transport::{LastTlsError, tls_error_message};
 use crate::host::remote_text;
 
-/// Why a member did not do what it was asked.
+/// Why a call to a member's API failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// No connection: its server can't be reached, nothing listens there, or it ended.
+    /// There is no connection to the member: its server is unreachable, nothing listens at the port, or the connection
+    /// ended.
     #[error("{member}: etcd can't be reached: {detail}")]
     Unreachable {
         /// The member's name in its certificate.
         member: String,
         detail: String,
     },
-    /// No answer in time. A change may have been made all the same.
+    /// The member did not respond in time. A requested change may have been made anyway.
     #[error("{member}: no answer to \"{call}\" within {} ms", waited.as_millis())]
     Timeout {
         /// The member's name in its certificate.
@@ -33,7 +34,7 @@ pub enum ApiError {
         /// The member's name in its certificate.
         member: String,
     },
-    /// Access control is on, and we are not root.
+    /// Authentication is enabled, and the provider's client is not etcd's user root.
     #[error(
         "{member}: etcd refused \"{call}\": {message}. Authentication (RBAC) is enabled in this cluster, and the client certificate that was presented \
          does not belong to the user root. See the guide \"Access control (RBAC)\""
@@ -44,14 +45,14 @@ pub enum ApiError {
         call: String,
         message: String,
     },
-    /// One of the two sides does not trust the other.
+    /// TLS failed: the provider and the member don't accept each other's certificate.
     #[error("{member}: TLS failed: {reason}")]
     Tls {
         /// The member's name in its certificate.
         member: String,
         reason: String,
     },
-    /// The answer was longer than any of etcd's.
+    /// The response exceeded the size limit, which is above any response that etcd gives.
     #[error(
         "{member}: the answer to \"{call}\" is longer than any answer that etcd gives{}: check which process listens on the member's client port",
         limit_bytes.map(|most| format!(" (more than {} KiB)", most >> 10)).unwrap_or_default()
@@ -60,7 +61,7 @@ pub enum ApiError {
         /// The member's name in its certificate.
         member: String,
         call: String,
-        /// How many bytes are read at most, where that is one number for all.
+        /// The size limit that was exceeded. `None` if it differs from call to call.
         limit_bytes: Option<usize>,
     },
     #[error("{member}: etcd refused \"{call}\": {message} ({code})")]
@@ -80,12 +81,14 @@ impl ApiError {
         matches!(self, Self::Rejected { message, .. } if RejectionReason::from_message(message) == Some(reason))
     }
 
-    /// Whether an alarm keeps all writes off: the database is full (or was, and that was not disarmed), or members' data differ.
+    /// Whether an alarm blocks all writes: the database is full (or was, and the alarm was not disarmed), or the
+    /// members' data differs.
     pub fn is_caused_by_alarm(&self) -> bool {
         self.is_rejected_for(RejectionReason::AlarmRaised)
     }
 
-    /// Whether etcd refuses because access control is on, and we are no user of it. From 3.6 on it does not even give its status then.
+    /// Whether etcd rejects the call because authentication is enabled and the provider is not a permitted user. From
+    /// 3.6 on, etcd then even refuses to report its status.
     pub fn is_auth_failure(&self) -> bool {
         matches!(self, Self::PermissionDenied { .. })
             || self.is_rejected_for(RejectionReason::AuthenticationFailed)
@@ -97,13 +100,13 @@ impl ApiError {
         self.is_rejected_for(RejectionReason::RequestTooLarge)
     }
 
-    /// Whether the revision that was asked for is compacted already.
+    /// Whether the requested revision is already compacted.
     pub fn is_compacted(&self) -> bool {
         self.is_rejected_for(RejectionReason::Compacted)
     }
 }
 
-/// The cause of all, which says most.
+/// The message of an error's root cause, which is the most specific one, on a single line.
 fn root_cause_message(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -112,7 +115,7 @@ fn root_cause_message(error: &(dyn std::error::Error + 'static)) -> String {
     remote_text::to_single_line(&cause.to_string())
 }
 
-/// An error of tonic's in connecting.
+/// Converts tonic's error from connecting to a member into an [`ApiError`].
 pub(super) fn classify_connect_error(member: &str, error: &tonic::transport::Error) -> ApiError {
     let member = member.to_owned();
     match tls_error_message(error) {
@@ -124,7 +127,7 @@ pub(super) fn classify_connect_error(member: &str, error: &tonic::transport::Err
     }
 }
 
-/// An error of a call that was made.
+/// Converts the error of a gRPC call to a member into an [`ApiError`].
 pub(super) fn classify_call_error(
     member: String,
     call: &str,

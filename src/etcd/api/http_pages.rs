@@ -1,4 +1,5 @@
-//! The text pages on a member's client port: `/metrics`, `/health`, `/version`. It answers where the API does not.
+//! The HTTP pages on a member's client port: `/metrics`, `/health`, `/version`. They respond even when the gRPC API
+//! does not.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::host::{Host, remote_text};
 
 type Sender = SendRequest<Empty<Bytes>>;
 
-/// A member's pages, over one connection that is kept from one to the next.
+/// Fetches a member's HTTP pages, and reuses one connection for them.
 pub struct HttpPageClient {
     dialer: Dialer,
     member_name: String,
@@ -26,9 +27,10 @@ pub struct HttpPageClient {
 }
 
 impl HttpPageClient {
-    /// Nothing is dialled yet.
+    /// Creates a client for a member's pages, without connecting yet.
     ///
     /// # Errors
+    ///
     /// If the certificates can't be used.
     pub fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
         Ok(Self::from_dialer(
@@ -46,10 +48,11 @@ impl HttpPageClient {
         }
     }
 
-    /// Connects, TLS included, if there is no connection. Other callers wait for this one.
+    /// Connects, including the TLS handshake, unless there is a connection. Concurrent callers wait for this one.
     ///
     /// # Errors
-    /// [`ApiError`] but `NoLeader` and `Rejected`.
+    ///
+    /// Any [`ApiError`] except `NoLeader` and `Rejected`.
     pub async fn connect(&self, timeout: Duration) -> Result<(), ApiError> {
         let connecting = async {
             let mut open = self.connection.lock().await;
@@ -62,10 +65,11 @@ impl HttpPageClient {
         tokio::time::timeout(timeout, connecting.boxed()).await.map_err(late)?
     }
 
-    /// The text at `path`.
+    /// Fetches the page at `path` as text.
     ///
     /// # Errors
-    /// [`ApiError`]; another status than 200 is `Rejected` with the text that came.
+    ///
+    /// [`ApiError`]; an HTTP error status is `Rejected`, with the response's text.
     pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
         let call = format!("GET {path}");
         let late = |_| self.timeout_error(&call, timeout);
@@ -76,7 +80,8 @@ impl HttpPageClient {
 
     async fn get_reusing_connection(&self, path: &str, call: &str) -> Result<String, ApiError> {
         let mut open = self.connection.lock().await;
-        // A caller that gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
+        // The connection is taken out, so a caller that gives up in the middle of a response leaves nothing that could
+        // be mistaken for the next response.
         if let Some(mut cached) = open.take()
             && cached.ready().await.is_ok()
             && let Ok(text) = self.send_get_request(&mut cached, path, call).await
@@ -104,12 +109,12 @@ impl HttpPageClient {
             .header(http::header::ACCEPT_ENCODING, "gzip")
             .body(Empty::new());
         let request = request.map_err(|error| self.rejection_error(call, "not sent", &error.to_string()))?;
-        let answer = sender
+        let response = sender
             .send_request(request)
             .await
             .map_err(|error| self.connection_error(&error))?;
-        let status = answer.status();
-        let packed = answer
+        let status = response.status();
+        let packed = response
             .headers()
             .get(http::header::CONTENT_ENCODING)
             .is_some_and(|encoding| encoding == "gzip");
@@ -118,7 +123,7 @@ impl HttpPageClient {
             call: call.to_owned(),
             limit_bytes: Some(MAX_HTTP_PAGE_BYTES),
         };
-        let body = response_limits::read_limited_body(answer.into_body()).await;
+        let body = response_limits::read_limited_body(response.into_body()).await;
         let body = body.map_err(|error| match response_limits::is_size_limit_error(&*error) {
             true => too_much(),
             false => self.connection_error(&*error),
@@ -171,11 +176,11 @@ impl HttpPageClient {
     }
 }
 
-/// Metrics are some 100 kB, which an idle connection needs several round trips for, and a tenth of that packed. No more is unpacked than tells that
-/// it is too much.
+/// Decompresses a gzip body, but at most one byte more than [`MAX_HTTP_PAGE_BYTES`]. Pages are compressed because the
+/// 100 kB of metrics would take an idle connection several round trips; gzip makes them a tenth.
 fn gunzip_limited(body: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let most = MAX_HTTP_PAGE_BYTES as u64 + 1;
-    GzDecoder::new(body).take(most).read_to_end(&mut bytes)?;
+    let max = MAX_HTTP_PAGE_BYTES as u64 + 1;
+    GzDecoder::new(body).take(max).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! Users' keys. Their values are larger than any other answer, so they have a bound of their own.
+//! The API calls for users' keys. Their values are larger than any other response, so they have their own size limit.
 
 use std::time::Duration;
 
@@ -6,11 +6,12 @@ use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 
 use super::{ApiError, MemberApi, response_limits};
 
-/// The most keys of one listing.
+/// The maximum number of keys in one listing.
 pub const MAX_LISTING_KEYS: usize = 10_000;
-/// The most bytes of one listing's keys and values. etcd's default limit for one value is 1.5 MiB.
+/// The maximum total size of one listing's keys and values. etcd's default limit for one value is 1.5 MiB.
 pub const MAX_LISTING_BYTES: usize = 2 << 20;
-/// etcd builds a whole page in memory, and the sizes of the values are not known yet. So pages begin small.
+/// The number of keys in the first page of a listing. It is small, since etcd builds a whole page in memory and the
+/// sizes of the values are not known yet.
 const FIRST_PAGE_KEYS: i64 = 16;
 const MAX_PAGE_KEYS: i64 = 1024;
 
@@ -18,24 +19,24 @@ const MAX_PAGE_KEYS: i64 = 1024;
 pub struct KeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// The revision of its last change.
+    /// The revision of the key's last change.
     pub mod_revision: i64,
 }
 
-/// One key that was asked for by its name.
+/// The value and revision of one key that was read by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEntry {
-    /// `None` if key and value have more than [`MAX_LISTING_BYTES`].
+    /// The key's value. `None` if key and value together exceed [`MAX_LISTING_BYTES`].
     pub value: Option<Vec<u8>>,
-    /// The revision of its last change.
+    /// The revision of the key's last change.
     pub mod_revision: i64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum KeyListing {
-    /// All keys as they were at this revision.
+    /// All keys of the range, as they were at one revision.
     Complete { keys: Vec<KeyValue>, revision: i64 },
-    /// More than [`MAX_LISTING_KEYS`] or [`MAX_LISTING_BYTES`].
+    /// The range has more than [`MAX_LISTING_KEYS`] keys or [`MAX_LISTING_BYTES`] bytes.
     TooLarge,
 }
 
@@ -51,9 +52,10 @@ impl MemberApi {
         })
     }
 
-    /// The keys from `key` up to `end`, or `key` alone if `end` is empty.
+    /// Lists the keys from `key` up to `end` with their values, or `key` alone if `end` is empty.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
@@ -106,9 +108,10 @@ impl MemberApi {
         }
     }
 
-    /// One key, if it exists. A value that is too large to be read is left out.
+    /// Reads one key; `None` if it does not exist. A value that is too large to be read is left out.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<KeyEntry>, ApiError> {
         if let KeyListing::Complete { mut keys, .. } = self.list_keys(key.as_bytes(), &[], timeout).await? {
@@ -118,22 +121,24 @@ impl MemberApi {
             }));
         }
         let mut client = self.client_for_large_values().await?;
-        let asked = client.get(key, Some(GetOptions::new().with_keys_only()));
-        let answer = self.call_with_timeout("get", timeout, asked).await?;
-        Ok(answer.kvs().first().map(|pair| KeyEntry {
+        let queried = client.get(key, Some(GetOptions::new().with_keys_only()));
+        let response = self.call_with_timeout("get", timeout, queried).await?;
+        Ok(response.kvs().first().map(|pair| KeyEntry {
             value: None,
             mod_revision: pair.mod_revision(),
         }))
     }
 
-    /// Makes all changes at once, if each key in `seen` was last changed at its revision. A missing key has the revision 0. A change without a value
-    /// deletes its key. Returns the cluster's revision if the changes were made.
+    /// Applies all `changes` in one transaction, if each key in the first list was last modified at the given revision.
+    /// A missing key has the revision 0. A change without a value deletes its key. Returns the cluster's revision, or
+    /// `None` if a comparison failed.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn compare_and_swap(
         &self,
-        seen: &[(&str, i64)],
+        observed: &[(&str, i64)],
         changes: &[(&str, Option<&[u8]>)],
         timeout: Duration,
     ) -> Result<Option<i64>, ApiError> {
@@ -143,13 +148,13 @@ impl MemberApi {
             None => TxnOp::delete(*key, None),
         };
         let txn = Txn::new()
-            .when(seen.iter().map(unchanged).collect::<Vec<_>>())
+            .when(observed.iter().map(unchanged).collect::<Vec<_>>())
             .and_then(changes.iter().map(change).collect::<Vec<_>>());
         let mut client = self.client();
-        let answer = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
-        Ok(answer
+        let response = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
+        Ok(response
             .header()
-            .filter(|_| answer.succeeded())
+            .filter(|_| response.succeeded())
             .map(etcd_client::ResponseHeader::revision))
     }
 }

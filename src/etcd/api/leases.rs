@@ -1,4 +1,4 @@
-//! Leases, and keys that live as long as theirs does.
+//! The API calls for leases, and for keys that are attached to a lease.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use super::{ApiError, MemberApi};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreateKeyOutcome {
-    /// It is there now, with the lease.
+    /// The key was created, and is attached to the lease.
     Created,
     AlreadyExists {
         value: String,
-        /// Its lease; 0 without one.
+        /// The ID of the existing key's lease; 0 if it has none.
         lease_id: i64,
     },
 }
@@ -25,39 +25,42 @@ impl MemberApi {
     pub async fn lease_grant(&self, ttl: Duration, timeout: Duration) -> Result<i64, ApiError> {
         let mut client = self.client();
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        let asked = client.lease_grant(seconds, None);
-        Ok(self.call_with_timeout("lease grant", timeout, asked).await?.id())
+        let queried = client.lease_grant(seconds, None);
+        Ok(self.call_with_timeout("lease grant", timeout, queried).await?.id())
     }
 
-    /// Gives a lease its whole time again. `false`: it has ended.
+    /// Renews a lease for its full TTL. Returns `false` if it has already expired.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn lease_keep_alive(&self, lease: i64, timeout: Duration) -> Result<bool, ApiError> {
         let mut client = self.client();
-        let asked = async {
+        let queried = async {
             match client.lease_keep_alive(lease).await {
                 Ok(_) => Ok(true),
                 Err(Error::LeaseKeepAliveError(_)) => Ok(false),
                 Err(error) => Err(error),
             }
         };
-        self.call_with_timeout("lease keep-alive", timeout, asked).await
+        self.call_with_timeout("lease keep-alive", timeout, queried).await
     }
 
-    /// Ends a lease, and takes its keys away.
+    /// Revokes a lease, which deletes its keys.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn lease_revoke(&self, lease: i64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
-        let asked = client.lease_revoke(lease);
-        self.call_with_timeout("lease revoke", timeout, asked).await.map(drop)
+        let queried = client.lease_revoke(lease);
+        self.call_with_timeout("lease revoke", timeout, queried).await.map(drop)
     }
 
-    /// Creates a key that ends with a lease, if it is not there.
+    /// Creates a key that is attached to a lease, unless the key exists.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn create_leased_key(
         &self,

@@ -21,29 +21,31 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn revision(&self, timeout: Duration) -> Result<i64, ApiError> {
         let mut client = self.client();
-        let answer = self
+        let response = self
             .call_with_timeout(
                 "get",
                 timeout,
                 client.get("health", Some(GetOptions::new().with_count_only())),
             )
             .await?;
-        Ok(answer.header().map_or(0, etcd_client::ResponseHeader::revision))
+        Ok(response.header().map_or(0, etcd_client::ResponseHeader::revision))
     }
 
-    /// The hash of this member's keys up to a revision. Revision 0 is its current one.
+    /// The hash of this member's keys up to a revision, as `etcdctl endpoint hashkv` computes it. Revision 0 means the
+    /// current one.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn hash_kv(&self, revision: i64, timeout: Duration) -> Result<HashKvResult, ApiError> {
         let mut client = self.client();
-        let answer = self
+        let response = self
             .call_with_timeout("endpoint hashkv", timeout, client.hash_kv(revision))
             .await?;
         Ok(HashKvResult {
-            hash: answer.hash(),
-            compact_revision: answer.compact_version(),
-            current_revision: answer.header().map_or(0, etcd_client::ResponseHeader::revision),
+            hash: response.hash(),
+            compact_revision: response.compact_version(),
+            current_revision: response.header().map_or(0, etcd_client::ResponseHeader::revision),
         })
     }
 
@@ -56,7 +58,8 @@ impl MemberApi {
         self.call_with_timeout("hash", timeout, client.hash()).await.map(drop)
     }
 
-    /// Drops the history before a revision. With `physical`, etcd answers after it has removed the entries from the database.
+    /// Drops the history before a revision. With `physical`, etcd responds after it has removed the entries from the
+    /// database.
     ///
     /// # Errors
     /// [`ApiError`].
@@ -64,13 +67,15 @@ impl MemberApi {
         let mut client = self.client();
         let options = CompactionOptions::new();
         let options = if physical { options.with_physical() } else { options };
-        let asked = client.compact(revision, Some(options));
-        self.call_with_timeout("compact", timeout, asked).await.map(drop)
+        let queried = client.compact(revision, Some(options));
+        self.call_with_timeout("compact", timeout, queried).await.map(drop)
     }
 
-    /// Writes this member's database again, without the space that is free in it. The member answers no requests meanwhile.
+    /// Defragments this member's database, which releases its free space. The member serves no requests until that is
+    /// done.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn defragment(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.client();
@@ -79,9 +84,10 @@ impl MemberApi {
             .map(drop)
     }
 
-    /// Takes a member's alarm back.
+    /// Disarms an alarm of the member with this ID.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn disarm_alarm(&self, member: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
         let kind = match alarm {
@@ -91,7 +97,7 @@ impl MemberApi {
         let mut options = AlarmOptions::new();
         options.with_member(member);
         let mut client = self.client();
-        let asked = client.alarm(AlarmAction::Deactivate, kind, Some(options));
-        self.call_with_timeout("alarm disarm", timeout, asked).await.map(drop)
+        let queried = client.alarm(AlarmAction::Deactivate, kind, Some(options));
+        self.call_with_timeout("alarm disarm", timeout, queried).await.map(drop)
     }
 }

@@ -1,4 +1,5 @@
-//! A member that was not restarted yet since its port changed listens at the previous one: its own configuration says which.
+//! Finds the client port of a member that has not restarted since its port changed. It still listens at the previous
+//! port, which its configuration on the server has.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +11,14 @@ use tokio::time::Instant;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Fragment, Host, Script};
 
-/// How long an answer is good for. Where a member only starts, no port is its own yet, and dials follow each other quickly.
+/// How long a port lookup is cached. While a member starts, it listens at no port, and connection attempts follow each
+/// other quickly.
 const PORT_CACHE_TTL: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_CLIENT_PORT_SCRIPT: Fragment = Fragment::commands(include_str!("elsewhere.sh"), &[READ_CONFIG_FUNCTIONS]);
 
-/// Where else than at the wanted port a member may listen for clients. Asked only after the wanted one was refused.
+/// Looks up the client port at which a member still listens, if that is not the desired one. Used only after the
+/// desired port refused a connection.
 #[derive(Clone, Debug)]
 pub struct PreviousPortLookup(Arc<LookupState>);
 
@@ -27,7 +30,7 @@ struct LookupState {
 }
 
 impl PreviousPortLookup {
-    /// Of the member of this cluster on a server. It does not ask until [`PreviousPortLookup::enable`].
+    /// A lookup for the member of this cluster on a server. It is disabled until [`PreviousPortLookup::enable`].
     pub fn for_cluster(cluster: &str) -> Self {
         Self(Arc::new(LookupState {
             cluster_name: cluster.to_owned(),
@@ -36,19 +39,20 @@ impl PreviousPortLookup {
         }))
     }
 
-    /// Has it ask: the member is expected to run already.
+    /// Enables the lookup. Call it once the member is expected to be running.
     pub fn enable(&self) {
         self.0.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// The port of the configuration that the member runs with, if that is another one than `wanted`.
-    pub(super) async fn previous_port(&self, host: &Host, wanted: u16) -> Option<u16> {
+    /// The client port in the configuration that the member runs with. `None` if that is the desired port, or is
+    /// unknown.
+    pub(super) async fn previous_port(&self, host: &Host, desired: u16) -> Option<u16> {
         if !self.0.is_enabled.load(Ordering::Relaxed) {
             return None;
         }
         let mut known = self.0.cached_port.lock().await;
-        if let Some((asked, port)) = *known
-            && asked.elapsed() < PORT_CACHE_TTL
+        if let Some((queried, port)) = *known
+            && queried.elapsed() < PORT_CACHE_TTL
         {
             return port;
         }
@@ -58,7 +62,7 @@ impl PreviousPortLookup {
             .include(REPORT_CLIENT_PORT_SCRIPT);
         let output = host.run_checked(&script).await.ok();
         let port = output.and_then(|output| output.value("port")?.parse().ok());
-        let port = port.filter(|port| *port != wanted);
+        let port = port.filter(|port| *port != desired);
         *known = Some((Instant::now(), port));
         port
     }

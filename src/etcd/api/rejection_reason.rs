@@ -1,6 +1,7 @@
-//! The one place that reads etcd's messages. Its gRPC codes are too coarse: `FailedPrecondition` alone has many meanings.
+//! Classifies etcd's error messages; no other code reads them. etcd's gRPC codes are too coarse: `FailedPrecondition`
+//! alone has many meanings.
 
-/// The refusals that the provider tells apart. The texts are from etcd's `api/v3rpc/rpctypes/error.go`.
+/// The etcd errors that the provider distinguishes. The texts are from etcd's `api/v3rpc/rpctypes/error.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RejectionReason {
     NoLeader,
@@ -39,7 +40,8 @@ impl RejectionReason {
     }
 }
 
-/// A status has its alarms only as text, among its errors.
+/// Whether an entry of a status's errors is the CORRUPT alarm of this member. A status has its alarms only as such
+/// text.
 pub(super) fn is_corrupt_alarm_of_member(error: &str, member_id: u64) -> bool {
     error.contains(&format!("memberID:{member_id} ")) && error.contains("alarm:CORRUPT")
 }

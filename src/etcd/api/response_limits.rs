@@ -1,4 +1,5 @@
-//! How much a member may answer. A message of a few bytes may be a structure of a hundred, so the bounds are far below the memory that there is.
+//! Size limits for a member's responses. A message of a few bytes may decode to a structure of a hundred, so the limits
+//! are far below the available memory.
 
 use bytes::Bytes;
 use etcd_client::Channel;
@@ -10,17 +11,19 @@ use tower::{BoxError, Service as _, ServiceExt as _};
 
 use super::auth_revision::retry_on_old_auth_revision;
 
-/// The most bytes of an answer of the API's. A list of nine members is some 2 kB.
+/// The size limit of an ordinary API response. A list of nine members is about 2 kB.
 pub(super) const MAX_RESPONSE_BYTES: usize = 64 << 10;
-/// The most bytes of one about access: a role has 60 kB with 1,000 permissions.
+/// The size limit of a response of the Auth service. A role with 1,000 permissions has 60 kB.
 const MAX_AUTH_RESPONSE_BYTES: usize = 256 << 10;
-/// The most bytes of a page, packed or not. Metrics are some 100 kB, and 500 kB where etcd is told to measure everything.
+/// The size limit of an HTTP page, compressed or not. `/metrics` has about 100 kB, and 500 kB with extensive metrics.
 pub(super) const MAX_HTTP_PAGE_BYTES: usize = 2 << 20;
 const AUTH_SERVICE_PATH: &str = "/etcdserverpb.Auth/";
-/// The one call whose answer goes to a file, piece by piece. Each piece is bounded by tonic (4 MiB; etcd's have 32 KiB).
+/// The snapshot call, the only one without a total limit, since its response is written to a file chunk by chunk. tonic
+/// limits each chunk to 4 MiB; etcd's have 32 KiB.
 const SNAPSHOT_METHOD_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// A channel whose answers are bounded, and whose calls outlast a change of users.
+/// Wraps a channel so that its responses are limited in size, and calls that race with a change of users or roles are
+/// retried.
 pub(super) fn limited_channel(channel: tonic::transport::Channel, largest: usize) -> Channel {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let channel = channel.clone();
@@ -36,15 +39,15 @@ async fn call_with_size_limit(
     request: http::Request<Body>,
     largest: usize,
 ) -> Result<http::Response<Body>, BoxError> {
-    let most = response_limit(request.uri().path(), largest);
-    let answer = channel.ready().await?.call(request).await?;
-    Ok(match most {
-        Some(most) => answer.map(|body| Body::new(Limited::new(body, most))),
-        None => answer,
+    let max = response_limit(request.uri().path(), largest);
+    let response = channel.ready().await?.call(request).await?;
+    Ok(match max {
+        Some(max) => response.map(|body| Body::new(Limited::new(body, max))),
+        None => response,
     })
 }
 
-/// How many bytes the answer to a call may have.
+/// The maximum size in bytes of the response to the gRPC method at `path`. `None` if it has no limit.
 fn response_limit(path: &str, largest: usize) -> Option<usize> {
     match path {
         SNAPSHOT_METHOD_PATH => None,
@@ -53,15 +56,16 @@ fn response_limit(path: &str, largest: usize) -> Option<usize> {
     }
 }
 
-/// All of a page's bytes.
+/// Reads the whole body of an HTTP page, up to [`MAX_HTTP_PAGE_BYTES`].
 ///
 /// # Errors
+///
 /// If the page is too large (see [`is_size_limit_error`]), or can't be read.
 pub(super) async fn read_limited_body(body: Incoming) -> Result<Bytes, BoxError> {
     Ok(Limited::new(body, MAX_HTTP_PAGE_BYTES).collect().await?.to_bytes())
 }
 
-/// Whether an error says that an answer was too long.
+/// Whether an error, or one of its causes, is that a response exceeded its size limit.
 pub(super) fn is_size_limit_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.into_iter().any(|error| error.is::<LengthLimitError>())

@@ -1,4 +1,4 @@
-//! The stream of a snapshot. A member sends it without a quorum, too.
+//! Streams a snapshot from a member. This needs no quorum.
 
 use std::time::Duration;
 
@@ -11,14 +11,16 @@ const SNAPSHOT_CALL_NAME: &str = "snapshot";
 pub struct SnapshotStream {
     api: MemberApi,
     stream: SnapshotStreaming,
-    /// How long each piece may take.
+    /// How long to wait for each chunk.
     chunk_timeout: Duration,
 }
 
 impl MemberApi {
-    /// Has the member send its database as it is now, and behind it the checksum. `patience` is for each piece, not for all of it.
+    /// Starts to stream the member's current database, followed by its checksum. The timeout applies to each chunk, not
+    /// to the whole stream.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn snapshot(&self, chunk_timeout: Duration) -> Result<SnapshotStream, ApiError> {
         let mut client = self.client();
@@ -34,9 +36,10 @@ impl MemberApi {
 }
 
 impl SnapshotStream {
-    /// The next piece, and how many bytes are still to come; `None` after the last one.
+    /// The next chunk, and how many bytes are still to come; `None` after the last one.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn next_chunk(&mut self) -> Result<Option<(Vec<u8>, u64)>, ApiError> {
         let piece = self

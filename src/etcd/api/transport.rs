@@ -1,4 +1,5 @@
-//! The way to a member's client port: through the SSH connection to its server, and TLS inside. No port is opened on this machine.
+//! Connects to a member's client port: a tunnel through the SSH connection to its server, with TLS inside. No port is
+//! opened on this machine.
 
 use std::io;
 use std::net::IpAddr;
@@ -21,27 +22,27 @@ use crate::host::{Host, Secret, Tunnel, TunnelError};
 /// Where a member listens for clients, as seen from its own server.
 #[derive(Clone, Debug)]
 pub struct ApiTarget {
-    /// Address on the server, its loopback as a rule.
+    /// The member's address on its server, usually the loopback address.
     pub address: IpAddr,
     /// Port of the client URL.
     pub port: u16,
-    /// Where it may listen while that port is still to become its own.
+    /// Finds the port at which the member still listens, if it has not restarted since `port` changed.
     pub previous_port_lookup: Option<PreviousPortLookup>,
-    /// The authority and the client certificate; `None`: no TLS.
+    /// The trusted CA and the client certificate. `None` if the member has no TLS.
     pub tls: Option<TlsMaterial>,
     /// The name that the member's certificate must carry. Messages call the member by it.
     pub server_name: String,
-    /// Other addresses of the server's own, for a member that was set up by other means: where it may listen instead, and what its
-    /// certificate may carry in place of the name.
+    /// Further addresses of the same server, for a member that the provider did not set up. The member may listen at
+    /// one of them instead, and its certificate may carry one in place of the name.
     pub other_addresses: Vec<IpAddr>,
 }
 
-/// The trusted authority, and the client's certificate and key, in PEM.
+/// The trusted CA, and the client's certificate and key, in PEM.
 #[derive(Clone, Debug)]
 pub struct TlsMaterial {
-    /// Authorities that the member's certificate must come from: one, or a bundle.
+    /// The CA, or bundle of CAs, that must have signed the member's certificate.
     pub ca_pem: String,
-    /// Our certificate, with intermediates if any.
+    /// The provider's client certificate, with any intermediates.
     pub cert_pem: String,
     pub key_pem: Secret,
 }
@@ -50,15 +51,15 @@ pub struct TlsMaterial {
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// The protocols of the client port (RFC 7301).
+/// The application protocols that TLS negotiates on the client port (ALPN, RFC 7301).
 #[derive(Clone, Copy)]
 pub(super) enum AlpnProtocol {
     Grpc,
     Http,
 }
 
-/// The last thing that TLS objected to on any connection to one member. With TLS 1.3 a member refuses our certificate only after the handshake,
-/// and what HTTP makes of that error no longer says why.
+/// The most recent TLS error on any connection to one member. With TLS 1.3 a member rejects the client certificate only
+/// after the handshake, and the HTTP error that results has lost the reason.
 #[derive(Clone, Default)]
 pub(super) struct LastTlsError(Arc<Mutex<Option<String>>>);
 
@@ -72,7 +73,7 @@ impl LastTlsError {
     }
 }
 
-/// A TLS stream whose errors are remembered.
+/// A TLS stream that records its TLS errors in a [`LastTlsError`].
 struct ErrorRecordingStream {
     stream: TlsStream<Tunnel>,
     last_tls_error: LastTlsError,
@@ -108,7 +109,7 @@ impl AsyncWrite for ErrorRecordingStream {
     }
 }
 
-/// Dials one member, as often as needed.
+/// Opens connections to one member's client port, as often as needed.
 #[derive(Clone)]
 pub(super) struct Dialer {
     host: Host,
@@ -174,7 +175,7 @@ impl Dialer {
         outcome
     }
 
-    /// To the first of its addresses that is listened at.
+    /// Opens a tunnel to `port` at the first of the member's addresses that accepts the connection.
     async fn open_tunnel_to_port(&self, port: u16) -> Result<Tunnel, TunnelError> {
         let (first, others) = self
             .addresses
@@ -246,7 +247,7 @@ impl ApiTarget {
     }
 }
 
-/// Takes a certificate for any of several names of one server.
+/// A name check that also accepts a certificate for any of these other names of the server.
 struct AlternativeNames(Vec<ServerName<'static>>);
 
 impl NameCheck for AlternativeNames {
@@ -277,7 +278,8 @@ fn tls_client_config(
     let key = PrivateKeyDer::from_pem_slice(material.key_pem.expose().as_bytes())
         .map_err(|_| "the provider's client key is not in PEM".to_owned())?;
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-    // A newer etcd prefers this group, and asks for it in a further round trip. As the first one, its share is sent at once, with that of X25519.
+    // A newer etcd prefers this group, and would request it in a further round trip. As the first one, its share is
+    // sent at once, with that of X25519.
     provider
         .kx_groups
         .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
@@ -312,7 +314,8 @@ fn parse_pem_certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'
     }
 }
 
-/// The reason for the error, if it comes from rustls. A refusal of our own certificate comes as an alert, and with TLS 1.3 only after the handshake.
+/// The message of the rustls error among an error's causes, or `None` if it is not a TLS error. A member's rejection of
+/// the client certificate arrives as an alert, and with TLS 1.3 only after the handshake.
 pub(super) fn tls_error_message(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {

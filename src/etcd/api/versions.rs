@@ -7,15 +7,16 @@ use etcd_client::DowngradeOptions;
 use super::{ApiError, HttpPageClient, MemberApi};
 use crate::etcd::version::Version;
 
-/// 5 for `3.5.0`. `None` for an empty text, and for what is no version.
+/// The minor number of a version: 5 for `3.5.0`. `None` if the text is empty or not a version.
 pub(super) fn parse_minor_version(text: &str) -> Option<u64> {
     Some(Version::parse(text).ok()?.major_minor().1)
 }
 
 impl MemberApi {
-    /// The text at `path` of the member's HTTP server, over a connection of its own.
+    /// Fetches the page at `path` from the member's HTTP server, over a new connection.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn get_http_page(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
         HttpPageClient::from_dialer(self.dialer.clone(), self.member_name.clone())
@@ -23,9 +24,10 @@ impl MemberApi {
             .await
     }
 
-    /// Whether no member of the cluster can be one of 3.4.
+    /// Whether it is certain that no member of the cluster runs etcd 3.4.
     ///
     /// # Errors
+    ///
     /// [`ApiError`].
     pub async fn is_cluster_newer_than_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
         let ask = || async {

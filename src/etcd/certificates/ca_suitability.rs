@@ -1,6 +1,7 @@
 //! Whether etcd and the provider would accept the certificates that a user's CA signs.
 //!
-//! A cluster's plan may lack the CA's key. So the trial signs with a key of its own, under the CA's name and constraints.
+//! A cluster's plan may lack the CA's key. So the trial signs with a key of its own, under the CA's name and
+//! constraints.
 
 use std::error::Error;
 
@@ -37,7 +38,8 @@ pub enum UnsuitableCaError {
     TestCertificateRejected { names: String, reason: String },
 }
 
-/// The first reason against the CA. `requests` are server certificates that it has to sign.
+/// The first reason why the CA's certificates would be rejected, or `None` if the CA is suitable. `requests` are server
+/// certificates that it has to sign.
 pub fn find_ca_problem(cert_pem: &str, requests: &[LeafRequest], now: OffsetDateTime) -> Option<UnsuitableCaError> {
     let cert_pem = normalize_whitespace(cert_pem);
     let rejected = |request: &LeafRequest| {
@@ -63,7 +65,8 @@ fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
     matches!(other.0.downcast_ref(), Some(webpki::Error::NameConstraintViolation))
 }
 
-/// Go checks these fields of a trusted certificate, and rustls does not.
+/// Checks the validity start, key usages and critical extensions of a CA. Go, and so etcd, checks these in a trusted
+/// certificate, and rustls does not.
 fn find_problem_that_go_rejects(cert_pem: &str, now: OffsetDateTime) -> Option<UnsuitableCaError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).ok()?;
     let ca = block.parse_x509().ok()?;

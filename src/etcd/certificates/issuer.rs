@@ -1,12 +1,13 @@
 //! Signs a certificate with the exact name of its CA.
 //!
-//! Verifiers compare that name byte by byte. rcgen keeps only one part of each type, and so would spoil `DC=com, DC=example, CN=…`.
+//! Verifiers compare that name byte by byte. rcgen keeps only one part of each type, and so would spoil
+//! `DC=com, DC=example, CN=…`.
 
 use rcgen::{CertificateParams, Error, Issuer, KeyIdMethod, KeyPair, SigningKey as _};
 
 use super::CertificateInfo;
 
-/// The certificate for `key`, in PEM.
+/// Signs the certificate for `key`, with the CA's subject as its issuer byte for byte, and returns it in PEM.
 pub(super) fn sign_with_exact_issuer(
     params: &CertificateParams,
     key: &KeyPair,

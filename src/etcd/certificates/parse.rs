@@ -23,33 +23,33 @@ pub struct CertificateInfo {
     /// The subject's common name; empty if there is none.
     pub common_name: String,
     pub issuer: String,
-    /// DNS names that it is valid for; sorted.
+    /// The DNS names that the certificate is valid for; sorted.
     pub dns_names: Vec<String>,
-    /// Addresses that it is valid for; sorted.
+    /// The IP addresses that the certificate is valid for; sorted.
     pub ip_addresses: Vec<IpAddr>,
-    /// Whether it may be shown by who is dialled.
+    /// Whether a TLS server may present the certificate (extended key usage `serverAuth`).
     pub server_auth: bool,
-    /// Whether it may be shown by who dials.
+    /// Whether a TLS client may present the certificate (extended key usage `clientAuth`).
     pub client_auth: bool,
-    /// Whether it may sign others.
+    /// Whether the certificate is a CA's, and so may sign others.
     pub is_ca: bool,
-    /// How many further authorities there may be between it and a certificate. `None`: any number.
+    /// How many intermediate CAs there may be between this CA and a leaf certificate. `None` if there is no limit.
     pub path_length: Option<u32>,
     pub not_before: OffsetDateTime,
     pub not_after: OffsetDateTime,
-    /// The identifier of its own key, if it tells.
+    /// The subject key identifier, if the certificate has that extension.
     pub subject_key_id: Option<Vec<u8>>,
-    /// The identifier of its issuer's key, if it tells.
+    /// The identifier of the issuer's key, if the certificate has that extension.
     pub authority_key_id: Option<Vec<u8>>,
-    /// Its public key (DER, `SubjectPublicKeyInfo`).
+    /// The certificate's public key (DER, `SubjectPublicKeyInfo`).
     pub public_key: Vec<u8>,
     /// SHA-256 over the certificate's DER form, in hexadecimal.
     pub fingerprint: String,
 }
 
 impl CertificateInfo {
-    /// Whether this certificate names `ca` as its issuer, by name and, where both tell, by key identifier. The
-    /// signature isn't computed: the TLS peer checks it.
+    /// Whether this certificate names `ca` as its issuer, by name and, if both have one, by key identifier. The
+    /// signature isn't verified: the TLS peer does that.
     #[must_use]
     pub fn was_signed_by(&self, ca: &Self) -> bool {
         let same_key = match (&self.authority_key_id, &ca.subject_key_id) {
@@ -60,9 +60,10 @@ impl CertificateInfo {
     }
 }
 
-/// Reads the first certificate of a PEM text.
+/// Parses the first certificate of a PEM text.
 ///
 /// # Errors
+///
 /// [`CertificateError::NotACertificate`].
 pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes())
@@ -70,10 +71,11 @@ pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
     parse_pem_block(&block)
 }
 
-/// Reads all certificates of a PEM text.
+/// Parses all certificates of a PEM text.
 ///
 /// # Errors
-/// [`CertificateError::NotACertificate`] if one of them is none, or if there is none.
+///
+/// [`CertificateError::NotACertificate`] if a block is not a certificate, or if there is no block.
 pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     let text = normalize_whitespace(pem);
     let blocks = Pem::iter_from_buffer(text.as_bytes())
@@ -85,9 +87,10 @@ pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     Ok(all)
 }
 
-/// Whether one of these authorities signed the first certificate of `pem`. The signature is checked, if its algorithm is known.
+/// Whether one of the CAs in the second argument signed the first certificate of `pem`. The signature is verified if
+/// its algorithm is supported.
 #[must_use]
-pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
+pub(super) fn is_signed_by_any(pem: &str, cas: &str) -> bool {
     let Ok((_, block)) = x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes()) else {
         return false;
     };
@@ -102,12 +105,12 @@ pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
                 outcome => outcome.is_ok(),
             })
     };
-    Pem::iter_from_buffer(normalize_whitespace(authorities).as_bytes())
+    Pem::iter_from_buffer(normalize_whitespace(cas).as_bytes())
         .flatten()
         .any(|block| signed(&block))
 }
 
-/// Whether all certificates of a PEM text have ended.
+/// Whether all certificates of a PEM text have expired. `false` if the text can't be parsed.
 #[must_use]
 pub fn are_all_expired(pem: &str, now: OffsetDateTime) -> bool {
     parse_all(pem).is_ok_and(|all| all.iter().all(|one| one.not_after <= now))
@@ -134,7 +137,8 @@ pub fn count_certificates(pem: &str) -> usize {
     certificates.count()
 }
 
-/// A usual mistake says more than the parser's message.
+/// The error for a PEM text that can't be parsed. It names a common mistake if one is recognized, which helps more than
+/// the parser's message, `otherwise`.
 fn diagnose_parse_error(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
     not_a_certificate_error(diagnose_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
 }

@@ -1,6 +1,6 @@
-//! The list of certificates that members refuse. etcd reads it at every handshake and compares serial numbers. etcd does not check the list's
-//! signature or its end (`checkCRL` in `client/pkg/transport`, 3.4 to 3.7). So a key made from the cluster's token signs it, and the same
-//! serial numbers always make the same file.
+//! The certificate revocation list (CRL) of a cluster. etcd reads it at every handshake and compares serial numbers.
+//! etcd does not check the list's signature or its expiry (`checkCRL` in `client/pkg/transport`, 3.4 to 3.7). So a key
+//! derived from the cluster's token signs it, and the same serial numbers always give the same file.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,9 +31,10 @@ impl Serial {
         Self(HEXLOWER.encode(bytes).trim_start_matches('0').to_owned())
     }
 
-    /// Takes a certificate in PEM, or a number as `openssl x509 -serial` or a browser shows it.
+    /// Parses a serial number as `openssl x509 -serial` or a browser shows it, or takes it from a certificate in PEM.
     ///
     /// # Errors
+    ///
     /// The reason, if the text is neither.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.contains("-----BEGIN") {
@@ -68,9 +69,10 @@ impl fmt::Display for Serial {
     }
 }
 
-/// The list in DER form: etcd 3.6 and later read no other.
+/// Builds the CRL that revokes `serials`, in DER form: etcd 3.6 and later read no other.
 ///
 /// # Errors
+///
 /// [`CertificateError::GenerationFailed`].
 pub fn revocation_list(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
     const CRL_ISSUER_NAME: &str = "etcd revoked certificates";

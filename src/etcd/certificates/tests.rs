@@ -145,7 +145,7 @@ fn each_renewal_reason_is_detected() {
         needs_renewal(&info, &older, &ca.info, now, RENEWAL_WINDOW),
         Some(RenewalReason::NamesOrUsagesDiffer)
     );
-    // A short life isn't renewed at once, and one that ends with its authority isn't renewed early.
+    // A short life isn't renewed at once, and one that expires with its CA isn't renewed early.
     let short = request.clone().with_lifetime(Duration::days(10));
     let info = parse(&ca.issue(&short, now).unwrap().cert_pem).unwrap();
     assert_eq!(needs_renewal(&info, &short, &ca.info, now, RENEWAL_WINDOW), None);
@@ -262,37 +262,35 @@ fn debug_output_hides_private_keys() {
     assert!(!format!("{ca:?} {leaf:?}").contains("PRIVATE KEY"));
 }
 
-/// A CA that OpenSSL has made, as `ca` in the folder.
-fn generate_ca_with_openssl(folder: &std::path::Path, key: &str, subject: &str, extension: &str) -> Ca {
+/// Generates a CA with OpenSSL, as the files `ca` and `key` in the given directory, and loads it.
+fn generate_ca_with_openssl(dir: &std::path::Path, key: &str, subject: &str, extension: &str) -> Ca {
     let made = Command::new("openssl")
-        .current_dir(folder)
+        .current_dir(dir)
         .args("req -x509 -nodes -utf8 -multivalue-rdn -keyout key -out ca -newkey".split(' '))
         .args([key, "-subj", subject, "-addext", extension])
         .output()
         .unwrap();
     assert!(made.status.success(), "{made:?}");
-    let read = |name| std::fs::read_to_string(folder.join(name)).unwrap();
+    let read = |name| std::fs::read_to_string(dir.join(name)).unwrap();
     Ca::from_pem(&read("ca"), &PrivateKeyPem::new(read("key"))).unwrap()
 }
 
 #[test]
 fn a_ca_may_have_any_name() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (key, subject) in [
         ("rsa:2048", "/DC=com/DC=example/CN=Issuing CA"),
         ("ed25519", "/O=Müller/OU=IT/OU=PKI"),
         ("ed25519", "/CN=CA+serialNumber=2/emailAddress=pki@example.com"),
     ] {
-        let ca = generate_ca_with_openssl(folder.path(), key, subject, "keyUsage=keyCertSign");
+        let ca = generate_ca_with_openssl(dir.path(), key, subject, "keyUsage=keyCertSign");
         let (request, now) = (
             LeafRequest::for_serving_clients(&server(), &domain()),
             OffsetDateTime::now_utc(),
         );
-        std::fs::write(folder.path().join("leaf"), ca.issue(&request, now).unwrap().cert_pem).unwrap();
+        std::fs::write(dir.path().join("leaf"), ca.issue(&request, now).unwrap().cert_pem).unwrap();
         let mut verify = Command::new("openssl");
-        verify
-            .current_dir(folder.path())
-            .args(["verify", "-CAfile", "ca", "leaf"]);
+        verify.current_dir(dir.path()).args(["verify", "-CAfile", "ca", "leaf"]);
         assert!(verify.status().unwrap().success(), "{subject}");
         assert_eq!(ca_suitability::find_ca_problem(ca.cert_pem(), &[request], now), None);
     }
@@ -301,9 +299,9 @@ fn a_ca_may_have_any_name() {
 #[test]
 fn a_ca_whose_certificates_would_be_rejected_is_unsuitable() {
     use ca_suitability::UnsuitableCaError;
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let unfit = |extension: &str, days_ago: i64| {
-        let ca = generate_ca_with_openssl(folder.path(), "ed25519", "/CN=CA", extension);
+        let ca = generate_ca_with_openssl(dir.path(), "ed25519", "/CN=CA", extension);
         let request = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_6);
         ca_suitability::find_ca_problem(
             ca.cert_pem(),

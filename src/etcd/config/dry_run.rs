@@ -1,18 +1,20 @@
-//! Whether etcd accepts a configuration, asked before a member is stopped for it.
+//! Checks whether etcd accepts a configuration, before a member is stopped for it.
 //!
-//! etcd has no option for that, in no version. It looks at all of its configuration, reads its certificates and opens its ports before it makes its
-//! data directory. So the check starts etcd with the desired configuration, an impossible data directory, and free loopback ports. Then etcd exits,
-//! and its last log lines show whether the configuration was at fault.
+//! No version of etcd has an option for that. But etcd validates its configuration, reads its certificates and opens
+//! its ports before it creates its data directory. So the check starts etcd with the desired configuration, an
+//! impossible data directory, and free loopback ports. Then etcd exits, and its last log lines show whether the
+//! configuration was at fault.
 
 use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
 
-/// A folder that even root can't create.
+/// A directory that even root can't create, so that a dry run of etcd exits there.
 const IMPOSSIBLE_DATA_DIR: &str = "/proc/etcd-is-only-asked";
 
-/// Needs `host/privilege.sh`.
+/// The shell functions that run etcd on a configuration for a dry run. They need `host/privilege.sh`.
 pub const DRY_RUN_FUNCTIONS: Fragment = Fragment::functions(include_str!("check.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// The configuration with which etcd ends before it touches anything.
+/// Rewrites a configuration with an impossible data directory and free loopback ports, so that etcd validates it and
+/// exits before it changes anything.
 #[must_use]
 pub fn to_dry_run_configuration(configuration: &str) -> String {
     let line = |line: &str| match line.split_once(':') {
@@ -46,8 +48,8 @@ mod tests {
 
     #[test]
     fn a_binary_that_cannot_run_differs_from_a_refused_configuration() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let program = folder.path().join("etcd");
+        let dir = tempfile::tempdir().expect("a folder");
+        let program = dir.path().join("etcd");
         std::fs::write(&program, "no program").expect("written");
         let script = format!(
             "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE_FUNCTIONS}\nas_user() {{ shift 2; LC_ALL=C \"$@\"; }}\n{DRY_RUN_FUNCTIONS}\n\
@@ -65,11 +67,11 @@ mod tests {
 
     #[test]
     fn dry_run_changes_only_data_dir_and_ports() {
-        let asked = to_dry_run_configuration(PLAINTEXT_CONFIGURATION);
-        assert!(asked.contains("data-dir: \"/proc/etcd-is-only-asked\"\n"));
-        assert!(asked.contains("listen-client-urls: \"http://127.0.0.1:0\"\n"));
-        assert!(asked.contains("initial-cluster: \"a1=http://10.0.0.11:2380\"\n"));
-        assert_eq!(asked.lines().count(), PLAINTEXT_CONFIGURATION.lines().count());
+        let queried = to_dry_run_configuration(PLAINTEXT_CONFIGURATION);
+        assert!(queried.contains("data-dir: \"/proc/etcd-is-only-asked\"\n"));
+        assert!(queried.contains("listen-client-urls: \"http://127.0.0.1:0\"\n"));
+        assert!(queried.contains("initial-cluster: \"a1=http://10.0.0.11:2380\"\n"));
+        assert_eq!(queried.lines().count(), PLAINTEXT_CONFIGURATION.lines().count());
     }
 
     /// Runs each version of etcd that `tests/setup` has downloaded.
@@ -87,8 +89,8 @@ mod tests {
                 ("snapshot-count: \"many\"\n", Some("snapshot-count")),
                 ("log-level: \"loud\"\n", Some("loud")),
             ] {
-                let folder = tempfile::tempdir().expect("a folder");
-                let file = folder.path().join("check.yaml");
+                let dir = tempfile::tempdir().expect("a folder");
+                let file = dir.path().join("check.yaml");
                 std::fs::write(
                     &file,
                     to_dry_run_configuration(&format!("{PLAINTEXT_CONFIGURATION}{option}")),
@@ -105,13 +107,16 @@ mod tests {
                     .arg(&program)
                     .output();
                 let output = output.expect("the shell runs");
-                let said = String::from_utf8_lossy(&output.stdout).into_owned();
-                let expected = cause.is_none_or(|cause| said.contains(cause));
+                let reported = String::from_utf8_lossy(&output.stdout).into_owned();
+                let expected = cause.is_none_or(|cause| reported.contains(cause));
                 assert!(
-                    expected && said.is_empty() == cause.is_none(),
-                    "{program:?} {option}: {said}"
+                    expected && reported.is_empty() == cause.is_none(),
+                    "{program:?} {option}: {reported}"
                 );
-                assert!(!said.contains("stacktrace") && !said.contains("goroutine"), "{said}");
+                assert!(
+                    !reported.contains("stacktrace") && !reported.contains("goroutine"),
+                    "{reported}"
+                );
             }
         }
     }

@@ -1,10 +1,10 @@
-//! Whether a member that runs has to be restarted for another configuration. PURE.
+//! Whether a running member has to be restarted for a changed configuration. PURE.
 
 use super::super::yaml::{self, Options};
 use super::option_table::find_option;
 
-/// Whether a member that was started with the file `before` has to be restarted to obey `after`. Not for options that only a member without
-/// data reads, and not for comments or another way to write the same value. A file that can't be read is another one.
+/// Whether a member that was started with the file `before` has to be restarted to apply `after`. Comments, notation,
+/// and options that only a member without data reads don't count. A file that can't be parsed counts as different.
 #[must_use]
 pub fn is_restart_needed(before: &str, after: &str) -> bool {
     if before == after {

@@ -1,56 +1,56 @@
 //! Every option of etcd's in one table: its type, the versions that have it, and whether users or the provider set it.
 //!
-//! An option without `removed` is in every later version. So a new minor version needs the options that it brings and those that it removes, and
-//! nothing for the others. `tests/etcd_configuration/` compares the table with real etcd.
+//! An option without `removed` is in every later version. So a new minor version needs the options that it brings and
+//! those that it removes, and nothing for the others. `tests/etcd_configuration/` compares the table with real etcd.
 
 use super::super::version::{MinorVersion, Version};
 use MinorVersion::{V3_4, V3_5, V3_6, V3_7};
 use OptionKind::{Bool, Duration, Integer, List, Section, Text};
 
-/// A patch level of 3.4 that has the options which came to it from 3.5.
+/// A patch level of 3.4 that has the options that were backported from 3.5.
 const BACKPORT_PATCH_OF_3_4: u64 = 26;
 
 /// The type that an option has in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OptionKind {
     Bool,
-    /// A whole number that is not negative.
+    /// An option whose value is a whole number that is not negative.
     Integer,
     Text,
     /// Go's `time.Duration`. The file has it as a number of nanoseconds.
     Duration,
-    /// Texts, separated by commas.
+    /// A list of strings, which users separate by commas.
     List,
-    /// Other options.
+    /// A nested mapping of further options.
     Section,
 }
 
-/// An option that the provider sets itself.
+/// Why the provider sets an option itself, so that users can't, and which attribute they can use instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OptionReservation {
     /// The attribute to use instead, if there is one.
     pub attribute: Option<&'static str>,
-    /// Why users can't set it.
+    /// Why users can't set the option.
     pub reason: &'static str,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EtcdOption {
-    /// etcd's name of it: that of the flag, or of the key in the file where there is no flag.
+    /// etcd's name of the option: that of the flag, or of the key in the file if there is no flag.
     pub key: &'static str,
     pub kind: OptionKind,
-    /// The first minor version that has it.
+    /// The first minor version that has the option.
     pub added_in: MinorVersion,
-    /// The first patch level of 3.4 that has it, although `since` is later.
+    /// The first patch level of 3.4 that has the option, although `added_in` is later.
     pub backported_in_3_4_patch: Option<u64>,
-    /// The first minor version that does not have it any more.
+    /// The first minor version that no longer has the option.
     pub removed_in: Option<MinorVersion>,
-    /// Why the provider sets it; `None` if users do.
+    /// Why the provider sets the option itself; `None` if users may set it.
     pub reservation: Option<OptionReservation>,
-    /// Whether only a member without data reads it.
+    /// Whether only a member without data reads the option.
     pub is_for_first_start_only: bool,
-    /// The feature gate that it became in 3.6. That version still reads the old key, but does not start if both are given, and the
-    /// provider always writes `feature-gates`.
+    /// The feature gate that replaced the option in 3.6. That version still reads the old key, but does not start if
+    /// both are given, and the provider always writes `feature-gates`.
     pub feature_gate: Option<&'static str>,
 }
 
@@ -60,20 +60,20 @@ impl EtcdOption {
         self.added_in <= minor && self.removed_in.is_none_or(|removed| minor < removed)
     }
 
-    /// Whether users may set it in this minor version.
+    /// Whether users may set this option in this minor version.
     #[must_use]
     pub fn is_user_settable_in(&self, minor: MinorVersion) -> bool {
         let is_gate = self.feature_gate.is_some() && minor >= V3_6;
         self.exists_in_minor(minor) && self.reservation.is_none() && !is_gate
     }
 
-    /// Whether a file has it in one of the sections for TLS.
+    /// Whether a configuration file has this option inside one of the TLS sections.
     #[must_use]
     pub fn is_in_tls_section(&self) -> bool {
         self.reservation == Some(RESERVED_TLS) && (self.key.ends_with("-file") || self.key.ends_with("-auth"))
     }
 
-    /// Whether this is a late release of 3.4 that has it.
+    /// Whether `version` is a patch release of 3.4 to which this option was backported.
     #[must_use]
     pub fn is_backported_to(&self, version: &Version) -> bool {
         version.minor() == V3_4
@@ -103,7 +103,7 @@ impl EtcdOption {
     }
 }
 
-/// The option of this name, in whatever version.
+/// The etcd option with this name, in any version.
 #[must_use]
 pub fn find_option(key: &str) -> Option<&'static EtcdOption> {
     OPTIONS.iter().find(|option| option.key == key)
@@ -198,7 +198,8 @@ const RESERVED_DISCOVERY: OptionReservation = use_attribute_instead(
 );
 const RESERVED_PROXY: OptionReservation = without_alternative("the server runs a member, not etcd's old proxy");
 
-/// Sorted by name. Sources: `embed/config.go` (`json:` tags) and `etcdmain/config.go` (flags) of 3.4.23, 3.5.33, 3.6.14 and 3.7.1.
+/// All of etcd's options, sorted by name. Sources: `embed/config.go` (`json:` tags) and `etcdmain/config.go` (flags) of
+/// 3.4.23, 3.5.33, 3.6.14 and 3.7.1.
 #[rustfmt::skip]
 pub const OPTIONS: &[EtcdOption] = &[
     reserved_option("advertise-client-urls", Text, V3_4, RESERVED_CLIENT_URLS),

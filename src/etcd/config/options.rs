@@ -1,7 +1,8 @@
 //! The options that users may add to a member's configuration file, and those that they may not.
 //!
-//! etcd reads its file leniently: a misspelt or removed key is ignored without a warning. So every key is looked up in the
-//! [table](super::option_table) of what each minor version reads, and every value is brought into the type that it has there.
+//! etcd reads its file leniently: a misspelt or removed key is ignored without a warning. So every key is looked up in
+//! the [table](super::option_table) of what each minor version reads, and every value is converted to the type that it
+//! has there.
 
 use serde_json::Value;
 
@@ -9,18 +10,18 @@ use super::super::version::{MinorVersion, Version};
 use super::option_table::{EtcdOption, OptionReservation, find_option};
 use super::typed_values::to_typed_value;
 
-/// An option that can't be used so.
+/// Why an option in a member's `config` is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
-    /// The provider sets it itself.
+    /// The provider sets this option itself.
     #[error("the option {key} can't be set in `config`: {}{}", .reservation.reason, .reservation.attribute.map(|a| format!("; use {a}")).unwrap_or_default())]
     ManagedByProvider {
         /// etcd's name of the option.
         key: String,
-        /// Why, and what to use instead.
+        /// Why the option is reserved, and which attribute to use instead.
         reservation: OptionReservation,
     },
-    /// etcd of this version doesn't read it from its file.
+    /// This version of etcd doesn't read the option from its configuration file.
     #[error(
         "etcd {version} doesn't know the option {key} in its configuration file and would ignore it silently{hint}"
     )]
@@ -28,7 +29,8 @@ pub enum OptionError {
         /// The option's name as the user wrote it.
         key: String,
         version: Version,
-        /// A suggestion that begins with "; ", or empty.
+        /// A suggestion to append to the error message, such as the option's new name. It begins with "; ", or is
+        /// empty.
         hint: String,
     },
     /// The value isn't of the option's type.
@@ -43,18 +45,19 @@ pub enum OptionError {
     },
 }
 
-/// Says whether an option is one that the provider sets itself, and what to use instead.
+/// If the provider sets this option itself, returns why, and which attribute to use instead. `None` for other options.
 #[must_use]
 pub fn option_reservation(key: &str) -> Option<OptionReservation> {
     find_option(key)?.reservation
 }
 
-/// Checks one of the user's options against what etcd of this version reads from its file, and brings its value into
-/// the type that it has there.
+/// Checks one of the user's options against what this version of etcd reads from its file, and converts the value to
+/// the option's type.
 ///
 /// # Errors
-/// [`OptionError`]. An option that isn't known is let through, as text, number or boolean as it looks, only if the
-/// version itself is newer than what is known.
+///
+/// [`OptionError`]. An unknown option is accepted, with a guessed type, only if the version is newer than any that the
+/// provider knows.
 pub fn check_option(key: &str, value: &str, version: &Version) -> Result<Value, OptionError> {
     let (minor, known) = (version.minor(), find_option(key));
     match known {

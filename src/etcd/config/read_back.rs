@@ -1,4 +1,4 @@
-//! Reads the user's options back from a configuration file: the `extra` of [`super::render`].
+//! Reads the user's options back from a configuration file: the `extra_options` that [`super::render`] wrote.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub fn extra_options(text: &str, version: &Version) -> BTreeMap<String, String> 
     options.collect()
 }
 
-/// An option of a file as a flag would have it.
+/// Formats an option's value from a configuration file as a command-line flag would have it.
 #[must_use]
 pub fn option_as_flag_value(key: &str, value: &Value) -> String {
     let kind = find_option(key).map_or(OptionKind::Text, |option| option.kind);
@@ -48,7 +48,7 @@ fn format_as_flag_value(kind: OptionKind, value: &Value) -> Option<String> {
     }
 }
 
-/// In the largest unit of which it is a multiple.
+/// Formats nanoseconds as a Go duration, in the largest unit that divides them evenly.
 fn format_go_duration(nanoseconds: u64) -> String {
     let units = [
         (3_600_000_000_000, "h"),
@@ -66,7 +66,7 @@ fn format_go_duration(nanoseconds: u64) -> String {
     )
 }
 
-/// The gates that are not ours.
+/// Removes the provider's default feature gates, `ours`, from the comma-separated `gates`.
 fn without_default_gates(gates: &str, ours: &str) -> String {
     let ours: Vec<&str> = ours.split(',').collect();
     gates

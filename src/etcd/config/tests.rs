@@ -44,7 +44,7 @@ fn each_minor_version_has_its_own_file() {
     }
 }
 
-/// A file that changes restarts the member of a user: not a byte of these may change unless that is wanted.
+/// A changed file restarts users' members, so no byte of these snapshots may change unless that is intended.
 #[test]
 fn every_option_renders_as_in_the_snapshots() {
     for version in ["3.4.23", "3.5.33", "3.6.14", "3.7.1"] {
@@ -110,8 +110,8 @@ fn options_that_etcd_refuses_are_refused_here() {
     config.election_timeout_ms = 400;
     config.extra_options = [("snapshot_count".to_owned(), "5".to_owned())].into();
     let errors = render(&config, &Version::parse("3.6.14").unwrap()).unwrap_err();
-    let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    insta::assert_snapshot!(said.join("\n"));
+    let reported: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    insta::assert_snapshot!(reported.join("\n"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Values in the types that etcd's configuration file wants.
+//! Converts the user's option values to the types that etcd's configuration file needs.
 
 use serde_json::Value;
 
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn durations_are_read_as_go_does() {
-        for (text, wanted) in [
+        for (text, desired) in [
             ("1h30m", Some(5_400_000_000_000)),
             ("1.5s", Some(1_500_000_000)),
             ("100ms", Some(100_000_000)),
@@ -89,7 +89,7 @@ mod tests {
             ("1.2.3s", None),
             ("99999999999h", None),
         ] {
-            assert_eq!(parse_go_duration_nanos(text), wanted, "{text:?}");
+            assert_eq!(parse_go_duration_nanos(text), desired, "{text:?}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The options of a running etcd, from its flags, environment or configuration file. The keys are the names of the flags.
+//! The options of a running etcd, from its flags, environment or configuration file. The keys are the names of the
+//! flags.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +16,20 @@ pub type Options = BTreeMap<String, String>;
 /// The arguments, environment and configuration file of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessInvocation {
-    /// Its arguments, the program first.
+    /// The process's arguments, with the binary first.
     pub arguments: Vec<String>,
-    /// Its environment, as far as that is etcd's: `ETCD_…=…`.
+    /// The process's environment variables that are etcd's: `ETCD_…=…`.
     pub environment: Vec<String>,
-    /// Its configuration file, if it was given one.
+    /// The text of the process's configuration file, if it was given one.
     pub config_file_text: Option<String>,
 }
 
 impl ProcessInvocation {
-    /// The options that are in force. With a configuration file etcd looks at nothing else; a flag goes before the environment
-    /// (`etcdmain/config.go`, `parse`).
+    /// The options that are in effect. With a configuration file etcd reads nothing else; otherwise a flag overrides
+    /// the environment (`etcdmain/config.go`, `parse`).
     ///
     /// # Errors
+    ///
     /// If the configuration file is not YAML.
     pub fn effective_options(&self) -> Result<Options, String> {
         let mut options = match &self.config_file_text {
@@ -56,10 +58,11 @@ impl ProcessInvocation {
         all.any(|one| one.contains(text))
     }
 
-    /// The options that this version obeys, with the defaults of a configuration file that an adoption would change. Then the names of those that it
-    /// ignores.
+    /// Returns the options that this etcd version obeys, and the names of those that it ignores. The first also include
+    /// the defaults of a configuration file that an adoption would change.
     ///
     /// # Errors
+    ///
     /// If the configuration file is not YAML.
     pub fn options_for_version(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
         let flags = match self.config_file_text {
@@ -85,7 +88,8 @@ impl ProcessInvocation {
     }
 }
 
-/// A value of a flag or a variable in its plain form. Go's `strconv` reads several forms of booleans and numbers.
+/// Normalizes the value of a flag or an environment variable. Go's `strconv` accepts several notations for booleans and
+/// numbers.
 fn normalize_flag_value(key: &str, value: &str) -> String {
     let number = || {
         let digits = value.trim_start_matches('+').replace('_', "").to_lowercase();
@@ -102,7 +106,7 @@ fn normalize_flag_value(key: &str, value: &str) -> String {
     }
 }
 
-/// As Go's `flag` reads them.
+/// Parses command-line arguments into options, as Go's `flag` package does.
 fn from_arguments(arguments: &[String]) -> Options {
     let mut options = Options::new();
     let mut rest = arguments.iter().peekable();
@@ -125,7 +129,7 @@ fn from_arguments(arguments: &[String]) -> Options {
     options
 }
 
-/// A variable that is no option is etcd's not to heed either.
+/// Converts `ETCD_*` variables into options. Like etcd, it ignores variables that name no option.
 fn from_environment(variables: &[String]) -> Options {
     let options = variables.iter().filter_map(|variable| {
         let (name, value) = variable.strip_prefix("ETCD_")?.split_once('=')?;
@@ -259,12 +263,13 @@ mod tests {
         assert!(!process.effective_options().unwrap().contains_key("client-cert-auth"));
     }
 
-    /// Files as others write them. A change here changes how clusters of theirs are adopted.
+    /// The samples are configuration files as other installers write them. A changed result changes how such clusters
+    /// are adopted.
     #[test]
     fn configuration_files_of_other_installers_are_parsed() {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/yaml");
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/yaml");
         for name in ["sample", "short", "anchors", "ours"] {
-            let file = std::fs::read_to_string(folder.join(format!("{name}.yaml"))).unwrap();
+            let file = std::fs::read_to_string(dir.join(format!("{name}.yaml"))).unwrap();
             let process = ProcessInvocation {
                 config_file_text: Some(file),
                 ..ProcessInvocation::default()

@@ -1,5 +1,6 @@
-//! The lock as a file on the servers of the voters, for as long as etcd takes no key: while an alarm is raised. The process that has it on
-//! most of them has it; all count the same servers, since they are those of the member list. On each it ends by itself.
+//! The cluster's lock as a file on each voter's server, used while an alarm keeps etcd from storing a key. The process
+//! that holds the file on a majority of them holds the lock; all processes count the same servers, those of the member
+//! list. Each file expires by itself.
 
 use std::time::Duration;
 
@@ -12,22 +13,22 @@ use crate::host::{Fragment, Host, PRIVILEGE_FUNCTIONS, Script};
 
 const HOLD_LOCK_SCRIPT: Fragment = Fragment::commands(include_str!("hold.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// The servers of a cluster's voters.
+/// The servers of a cluster's voters, which hold the lock files.
 #[derive(Clone, Debug)]
 pub struct VoterServers {
-    /// Those that are reached.
+    /// The connections to the voters' servers that are reachable.
     pub reachable_hosts: Vec<Host>,
     /// How many voters the member list has.
     pub voter_count: usize,
     pub cluster_name: String,
 }
 
-/// The lock holder on one server.
+/// Identifies the holder of the lock files on the servers.
 #[derive(Clone, Debug)]
 pub(super) struct LockHolder {
-    /// A unique token.
+    /// A random token that identifies this holder.
     pub token: String,
-    /// A description for error messages.
+    /// A description of the holder, for error messages.
     pub description: String,
 }
 
@@ -41,21 +42,24 @@ impl LockHolder {
 }
 
 impl VoterServers {
-    /// Takes or renews the lock. `Err`: too few servers granted it; names the other lock holder, if there is one.
+    /// Acquires or renews the lock on a majority of the servers. The error, if too few granted it, names the other lock
+    /// holder if there is one.
     pub(super) async fn acquire_or_renew(&self, holder: &LockHolder) -> Result<(), Option<String>> {
-        let answers = self.request_lock_files(holder, LOCK_TTL).await;
-        let held = answers.iter().filter(|answer| answer.is_ok()).count();
+        let responses = self.request_lock_files(holder, LOCK_TTL).await;
+        let held = responses.iter().filter(|response| response.is_ok()).count();
         if held > self.voter_count / 2 {
             return Ok(());
         }
-        Err(answers.into_iter().find_map(Result::err))
+        Err(responses.into_iter().find_map(Result::err))
     }
 
     pub(super) async fn release(&self, holder: &LockHolder) {
         self.request_lock_files(holder, Duration::ZERO).await;
     }
 
-    /// The answers that arrive in time. Other servers may be busy with the change that the lock protects.
+    /// Requests the lock file for the duration `hold` on each server, and returns the responses that arrive in time:
+    /// `Ok` if granted, or else the other holder. The remaining servers may be busy with the change that the lock
+    /// protects.
     async fn request_lock_files(&self, holder: &LockHolder, hold: Duration) -> Vec<Result<(), String>> {
         let script = Script::new("holding the cluster's lock")
             .set("cluster", &self.cluster_name)
@@ -63,7 +67,7 @@ impl VoterServers {
             .set("who", &holder.description)
             .set("seconds", hold.as_secs().to_string())
             .include(HOLD_LOCK_SCRIPT);
-        let asked = self.reachable_hosts.iter().map(|host| {
+        let queried = self.reachable_hosts.iter().map(|host| {
             let script = script.clone();
             async move {
                 let output = timeout(REQUEST_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
@@ -74,6 +78,6 @@ impl VoterServers {
                 }
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(queried).await.into_iter().flatten().collect()
     }
 }

@@ -17,14 +17,15 @@ fn sample_script_and_unit() -> [String; 2] {
     service.render_script_and_unit(service.watched.as_ref().unwrap())
 }
 
-/// Whether each shell's awk takes this connection for silent. `queues`, `timer` and `details` are parts of the output of `ss`.
+/// Whether the awk program classifies this connection as silent; all test shells must agree. `queues`, `timer` and
+/// `details` are parts of the output of `ss`.
 fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
     let sockets =
         format!("{queues} 10.0.0.11:40000 203.0.113.21:2380 {timer}\n\t bbr rto:204 {details} pacing_rate 1bps\n");
     let program = format!(
         "{IS_SILENT_AWK_FUNCTIONS}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'"
     );
-    let verdicts: BTreeSet<bool> = crate::host::test_shells()
+    let results: BTreeSet<bool> = crate::host::test_shells()
         .map(|shell| {
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &program]);
@@ -35,8 +36,8 @@ fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
             output.stdout == b"203.0.113.21:2380\n"
         })
         .collect();
-    assert_eq!(verdicts.len(), 1, "the shells disagree on {sockets}");
-    verdicts.contains(&true)
+    assert_eq!(results.len(), 1, "the shells disagree on {sockets}");
+    results.contains(&true)
 }
 
 const KEEPALIVE_TIMER: &str = "timer:(keepalive,21sec,0)";
@@ -83,9 +84,9 @@ fn a_transfer_to_a_stalled_disk_is_not_silent() {
 fn a_service_that_cannot_work_has_a_failure_and_no_drift() {
     let sum = HEXLOWER.encode(&Sha256::digest(sample_script_and_unit().concat()));
     let judged = |state: &str, more: &str| {
-        let answers =
+        let responses =
             format!("reconnect-sum={sum}  -\nreconnect.ActiveState={state}\nreconnect.UnitFileState=enabled\n{more}");
-        let observed = ObservedReconnect::from_output(&Output::from_reported_lines(&answers));
+        let observed = ObservedReconnect::from_output(&Output::from_reported_lines(&responses));
         (sample_service().drift(&observed), sample_service().failure(&observed))
     };
     let failed = (None, Some(ReconnectFailure::ServiceFailed));

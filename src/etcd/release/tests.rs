@@ -72,14 +72,14 @@ fn built_in_checksums_list_known_releases() {
 enum FakeResponse {
     Body(Vec<u8>),
     Redirect(String),
-    /// It does not end before so much was sent.
+    /// A body of this many bytes, sent without a `Content-Length`.
     OversizedBody(usize),
 }
 
-/// A file server on loopback that counts what it was asked for.
+/// A file server on loopback that counts its requests.
 struct FakeFileServer {
     address: SocketAddr,
-    /// Its certificate, where it has TLS.
+    /// The server's certificate in PEM, if it uses TLS.
     certificate: Option<String>,
     responses_by_path: Arc<Mutex<BTreeMap<String, FakeResponse>>>,
     request_count: Arc<AtomicUsize>,
@@ -143,8 +143,8 @@ impl FakeFileServer {
         }
     }
 
-    fn write_response(stream: &mut dyn ReadWrite, answer: Option<&FakeResponse>) -> std::io::Result<()> {
-        let (status, header, body) = match answer {
+    fn write_response(stream: &mut dyn ReadWrite, response: Option<&FakeResponse>) -> std::io::Result<()> {
+        let (status, header, body) = match response {
             Some(FakeResponse::Body(body)) => ("200 OK", format!("Content-Length: {}", body.len()), &body[..]),
             Some(FakeResponse::Redirect(to)) => ("302 Found", format!("Content-Length: 0\r\nLocation: {to}"), &[][..]),
             Some(FakeResponse::OversizedBody(_)) => ("200 OK", "X-Length: none".to_owned(), &[][..]),
@@ -153,7 +153,7 @@ impl FakeFileServer {
         let head = format!("HTTP/1.1 {status}\r\n{header}\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes())?;
         stream.write_all(body)?;
-        if let Some(FakeResponse::OversizedBody(length)) = answer {
+        if let Some(FakeResponse::OversizedBody(length)) = response {
             for _ in 0..length >> 20 {
                 stream.write_all(&[b'x'; 1 << 20])?;
             }
@@ -161,8 +161,8 @@ impl FakeFileServer {
         stream.flush()
     }
 
-    fn set_response(&self, path: &str, answer: FakeResponse) {
-        self.responses_by_path.lock().unwrap().insert(path.to_owned(), answer);
+    fn set_response(&self, path: &str, response: FakeResponse) {
+        self.responses_by_path.lock().unwrap().insert(path.to_owned(), response);
     }
 
     fn set_file(&self, path: &str, body: &[u8]) {
@@ -174,21 +174,21 @@ impl FakeFileServer {
         format!("{scheme}://{}{path}", self.address)
     }
 
-    /// A folder with what curl and wget trust this server by.
+    /// Creates a temporary directory with the CA file and the `wgetrc` that make curl and wget trust this server.
     fn create_trust_dir(&self) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
-        let ca = folder.path().join("ca.crt");
+        let dir = tempfile::tempdir().unwrap();
+        let ca = dir.path().join("ca.crt");
         fs::write(&ca, self.certificate.as_deref().unwrap_or_default()).unwrap();
         fs::write(
-            folder.path().join("wgetrc"),
+            dir.path().join("wgetrc"),
             format!("ca_certificate = {}\n", ca.display()),
         )
         .unwrap();
-        folder
+        dir
     }
 }
 
-/// An archive with these files, each of which says its own name when it is run.
+/// Builds a `.tar.gz` with these files, each a script that prints its own name.
 fn build_fake_archive(names: &[&str]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     for name in names {
@@ -210,14 +210,14 @@ fn sha256_hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
-fn run_fetch_etcd(path: Option<&Path>, folder: &Path, url: &str, sum: &str, programs: &[&str]) -> Output {
-    run_fetch_etcd_with_ca(None, path, folder, url, sum, programs)
+fn run_fetch_etcd(path: Option<&Path>, dir: &Path, url: &str, sum: &str, programs: &[&str]) -> Output {
+    run_fetch_etcd_with_ca(None, path, dir, url, sum, programs)
 }
 
 fn run_fetch_etcd_with_ca(
     trust: Option<&Path>,
     path: Option<&Path>,
-    folder: &Path,
+    dir: &Path,
     url: &str,
     sum: &str,
     programs: &[&str],
@@ -227,7 +227,7 @@ fn run_fetch_etcd_with_ca(
         command.env("CURL_CA_BUNDLE", trust.join("ca.crt"));
         command.env("WGETRC", trust.join("wgetrc"));
     }
-    command.args(["-s", "--"]).arg(folder).args([url, sum]).args(programs);
+    command.args(["-s", "--"]).arg(dir).args([url, sum]).args(programs);
     if let Some(path) = path {
         command.env("PATH", path);
     }
@@ -293,7 +293,7 @@ fn a_server_fetches_checks_and_unpacks() {
     let etcd = folder.join("etcd");
     assert_eq!(fs::metadata(&etcd).unwrap().permissions().mode() & 0o777, 0o755);
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd-v3/etcd\n");
-    let asked = files.request_count.load(Ordering::SeqCst);
+    let queried = files.request_count.load(Ordering::SeqCst);
     assert_eq!(
         stdout_of_success(&fetch(None, &folder, &url, "", ALL_BINARIES)),
         "unchanged"
@@ -304,7 +304,7 @@ fn a_server_fetches_checks_and_unpacks() {
     );
     assert_eq!(
         files.request_count.load(Ordering::SeqCst),
-        asked,
+        queried,
         "nothing is fetched twice"
     );
     fs::remove_file(&etcd).unwrap();
@@ -329,10 +329,10 @@ fn a_server_fetches_checks_and_unpacks() {
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd\n");
 
     // A failure is reported, and the existing files stay.
-    let said = stderr_of_failure(&fetch(None, &folder, &url, &"0".repeat(64), ALL_BINARIES), 65);
+    let reported = stderr_of_failure(&fetch(None, &folder, &url, &"0".repeat(64), ALL_BINARIES), 65);
     assert!(
-        said.contains(&sha256_hex(&good)) && said.contains("nothing was unpacked"),
-        "{said}"
+        reported.contains(&sha256_hex(&good)) && reported.contains("nothing was unpacked"),
+        "{reported}"
     );
     assert!(
         stderr_of_failure(
@@ -400,7 +400,7 @@ fn wget_works_too_and_having_no_downloader_is_reported() {
     }
 }
 
-/// One folder for `PATH` for each download program, without the other ones.
+/// For each of curl and wget that is installed, creates a directory for `PATH` that has only that downloader.
 fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
     let of = |name: &str| {
         let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
@@ -439,28 +439,28 @@ fn a_download_over_tls_never_continues_without_it() {
         let fetch = |url: &str, sum: &str| {
             run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
         };
-        let asked = plain.request_count.load(Ordering::SeqCst);
-        let said = stderr_of_failure(&fetch(&secure.url("/down/etcd.tar.gz"), &sha256_hex(&good)), 69);
-        assert!(said.contains("/down/etcd.tar.gz can't be fetched"), "{said}");
-        let said = stderr_of_failure(&fetch(&secure.url("/sums/etcd.tar.gz"), ""), 69);
-        assert!(said.contains("/sums/SHA256SUMS can't be fetched"), "{said}");
+        let queried = plain.request_count.load(Ordering::SeqCst);
+        let reported = stderr_of_failure(&fetch(&secure.url("/down/etcd.tar.gz"), &sha256_hex(&good)), 69);
+        assert!(reported.contains("/down/etcd.tar.gz can't be fetched"), "{reported}");
+        let reported = stderr_of_failure(&fetch(&secure.url("/sums/etcd.tar.gz"), ""), 69);
+        assert!(reported.contains("/sums/SHA256SUMS can't be fetched"), "{reported}");
         if bin.ends_with("curl") {
             assert_eq!(
                 plain.request_count.load(Ordering::SeqCst),
-                asked,
+                queried,
                 "it was asked without TLS"
             );
         }
-        // Without TLS only a sum that is known before says what it is.
-        let said = stderr_of_failure(&fetch(&plain.url("/v/etcd.tar.gz"), ""), 65);
-        assert!(said.contains("set binary.sha256"), "{said}");
+        // Without TLS, only a checksum that is known in advance identifies the archive.
+        let reported = stderr_of_failure(&fetch(&plain.url("/v/etcd.tar.gz"), ""), 65);
+        assert!(reported.contains("set binary.sha256"), "{reported}");
         let with_password = secure
             .url("/none/etcd.tar.gz?key=hunter2")
             .replace("://", "://me:hunter2@");
-        let said = stderr_of_failure(&fetch(&with_password, &sha256_hex(&good)), 69);
+        let reported = stderr_of_failure(&fetch(&with_password, &sha256_hex(&good)), 69);
         assert!(
-            said.contains("/none/etcd.tar.gz can't be fetched") && !said.contains("hunter2"),
-            "{said}"
+            reported.contains("/none/etcd.tar.gz can't be fetched") && !reported.contains("hunter2"),
+            "{reported}"
         );
         assert!(!folder.exists());
         assert!(
@@ -491,15 +491,15 @@ fn downloads_are_limited_in_size() {
         let fetch = |url: &str, sum: &str| {
             run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
         };
-        let said = stderr_of_failure(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
-        assert!(said.contains("is larger than 256 MiB"), "{said}");
-        let said = stderr_of_failure(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
-        assert!(said.contains("SHA256SUMS is larger than 1 MiB"), "{said}");
+        let reported = stderr_of_failure(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
+        assert!(reported.contains("is larger than 256 MiB"), "{reported}");
+        let reported = stderr_of_failure(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
+        assert!(reported.contains("SHA256SUMS is larger than 1 MiB"), "{reported}");
         assert!(!folder.exists());
     }
 }
 
-/// Links the tools that the script needs, except the download programs.
+/// Fills the directory `bin` with links to the tools that the script needs, except curl and wget.
 fn link_tools_except_downloaders(bin: &Path) {
     fs::create_dir(bin).unwrap();
     let tools = [

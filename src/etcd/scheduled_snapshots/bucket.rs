@@ -1,6 +1,6 @@
-//! Copies of a server's snapshots in a bucket of a store that speaks S3. The server makes them by itself, with `curl`.
+//! Copies of a server's snapshots in an S3-compatible bucket. The server uploads them itself, with `curl`.
 //!
-//! Copying is a service of its own. So a slow or dead store never delays the next snapshot.
+//! Copying is a separate service, so a slow or dead store never delays the next snapshot.
 
 use std::time::Duration;
 
@@ -12,35 +12,37 @@ use crate::host::sandbox::Sandbox;
 use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 use crate::host::{PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 
-/// Functions of the shell that write and delete objects.
+/// The shell functions that write and delete objects in the bucket.
 pub const S3_FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));
 const COPY_SCRIPT: &str = include_str!("copy.sh");
-/// Tells the copying service which snapshot is the newest. The names alone would mislead after the clock was wrong.
+/// Records, for the copy service, which snapshot is the newest. The names alone would mislead after the clock was
+/// wrong.
 pub(super) const RECORD_NEWEST_SCRIPT: &str =
     "printf '%s\\n' \"${file##*/}\" >\"$draft\" && mv -T \"$draft\" \"$directory/.$cluster.newest\" || exit 1\n";
 
-/// A bucket, and what is written there. The secret key is in a file of its own ([`secret_key_file`]).
+/// The bucket that a server copies its snapshots to, with the settings for the copies. The secret key is in a separate
+/// file ([`secret_key_file`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
-    /// Where the store answers, such as `https://s3.eu-central-1.amazonaws.com`.
+    /// The URL of the S3 store, such as `https://s3.eu-central-1.amazonaws.com`.
     pub endpoint: String,
     pub region: String,
     pub name: String,
-    /// The folder in it that is this server's alone.
+    /// The directory (key prefix) in the bucket that only this server writes to.
     pub directory: String,
-    /// The ID of the key. Without one, the server uses its instance profile.
+    /// The S3 access key ID. Without one, the server uses its instance profile.
     pub access_key: Option<String>,
-    /// The public keys of age that copies are encrypted for.
+    /// The age public keys that copies are encrypted for.
     pub age_recipients: Vec<String>,
-    /// How long snapshots stay there.
+    /// How long snapshots are kept in the bucket.
     pub max_age: Option<Duration>,
-    /// How many snapshots stay there; all, unless it is set.
+    /// How many snapshots are kept in the bucket; all of them if `None`.
     pub keep: Option<u32>,
-    /// Whether the store's certificate is checked with [`ca_file`].
+    /// Whether the store's certificate is verified against [`ca_file`].
     pub has_custom_ca: bool,
 }
 
-/// A part of a [`Bucket`] that a user writes.
+/// A setting of a [`Bucket`] that a user writes, and that must be validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BucketSetting {
     Endpoint,
@@ -51,9 +53,11 @@ pub enum BucketSetting {
 }
 
 impl BucketSetting {
-    /// Says what is wrong with a text. One without fault has only characters that mean nothing to a shell and need no encoding in a URL.
+    /// Validates the text of this setting. A valid one has only characters that are not special to a shell and need no
+    /// encoding in a URL.
     ///
     /// # Errors
+    ///
     /// The rule that the text breaks.
     pub fn check(self, text: &str) -> Result<(), &'static str> {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -90,24 +94,24 @@ fn is_valid_host_and_port(text: &str) -> bool {
     let named = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
     let is_address = address.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
     let is_name = !host.is_empty() && host.bytes().all(named);
-    // curl leaves the usual port out of the header that is signed.
+    // curl leaves the default port out of the header that is signed.
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0 && port != 443));
     (is_address || is_name) && is_port
 }
 
-/// Where the secret key is on the server: root's alone.
+/// The path of the S3 secret key on the server. Only root can read it.
 #[must_use]
 pub fn secret_key_file(layout: &Layout) -> String {
     format!("{}/s3-secret-key", layout.etc_dir())
 }
 
-/// Where the certificates are that the store's is checked with.
+/// The path of the CA certificates against which the S3 store's certificate is verified.
 #[must_use]
 pub fn ca_file(layout: &Layout) -> String {
     format!("{}/s3-ca.crt", layout.etc_dir())
 }
 
-/// The name of the service that copies.
+/// The name of the service that copies snapshots to the bucket.
 #[must_use]
 pub fn service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot-copy@{cluster}.service")
@@ -118,13 +122,14 @@ pub fn service_file(cluster: &ClusterName) -> String {
     unit_path(&service_name(cluster))
 }
 
-/// Its script: `root`, 0700.
+/// The path of the copy service's script: `root`, 0700.
 #[must_use]
 pub fn script_file(layout: &Layout) -> String {
     format!("{}/s3-copy", layout.etc_dir())
 }
 
-/// The text of the service. It runs as root, with none of root's capabilities. Each request has a time limit, so the service needs none.
+/// The text of the copy service's unit. It runs as root, without any capabilities. Each request has a time limit, so
+/// the service needs none.
 #[must_use]
 pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable_dirs());
@@ -144,7 +149,7 @@ pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
 }
 
 impl Bucket {
-    /// The variables that [`S3_FUNCTIONS`] read, without the key and the authority.
+    /// The shell variables that [`S3_FUNCTIONS`] read, except the secret key and the CA.
     #[must_use]
     pub fn shell_variables(&self) -> [(&'static str, String); 8] {
         let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
@@ -204,7 +209,7 @@ mod tests {
 
     fn run_in_all_shells(program: &str) -> String {
         let text = format!("set -eu\n{S3_FUNCTIONS}{program}");
-        let mut said = Vec::new();
+        let mut reported = Vec::new();
         for shell in test_shells() {
             let output = Command::new(shell[0])
                 .args(&shell[1..])
@@ -212,14 +217,14 @@ mod tests {
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{shell:?}: {output:?}");
-            said.push(String::from_utf8(output.stdout).unwrap());
+            reported.push(String::from_utf8(output.stdout).unwrap());
         }
-        said.dedup();
-        assert_eq!(said.len(), 1, "the shells differ: {said:?}");
-        said.remove(0)
+        reported.dedup();
+        assert_eq!(reported.len(), 1, "the shells differ: {reported:?}");
+        reported.remove(0)
     }
 
-    /// RFC 4231, tests 2 and 6.
+    /// The values are test cases 2 and 6 of RFC 4231.
     #[test]
     fn the_shell_computes_hmac_as_in_rfc_4231() {
         let short = "printf 'what do ya want for nothing?' | hmac \"$(printf Jefe | hexadecimal)\"";

@@ -59,7 +59,7 @@ fn the_units_keep_their_bytes() {
     insta::assert_snapshot!(units.concat() + "(end)");
 }
 
-/// A server below a temporary folder, with stand-ins for etcd's client, its reader of snapshots, and systemd.
+/// A server's files in a temporary directory, with fakes for `etcdctl`, `etcdutl` and `systemctl`.
 struct FakeServer {
     root: tempfile::TempDir,
 }
@@ -69,8 +69,8 @@ impl FakeServer {
         let server = Self {
             root: tempfile::tempdir().unwrap(),
         };
-        for folder in ["snapshots", "tools"] {
-            fs::create_dir(server.path(folder)).unwrap();
+        for dir in ["snapshots", "tools"] {
+            fs::create_dir(server.path(dir)).unwrap();
         }
         server.set_endpoint_status(HEALTHY_STATUS_JSON);
         let mut snapshot = vec![7; 1024];
@@ -104,7 +104,7 @@ impl FakeServer {
         let (layout, what) = hourly_schedule(keep);
         let text = render_script(&layout, &what)
             .replace("directory=/", &format!("directory={root}/"))
-            // The folders of the test are below one that is everybody's.
+            // The test's directories are below one that all users can write to.
             .replace("loose=$(", "loose=$(: ")
             .replace("tools=/", &format!("tools={root}/"))
             .replace(&format!("reserve={MIN_FREE_SPACE_MIB}"), "reserve=0");
@@ -153,17 +153,18 @@ impl FakeServer {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Its exit status, and what it says in its last line, having left the folder as it was.
+    /// Runs the script and asserts that it left the snapshot directory unchanged. Returns its exit status, and the
+    /// reason in its last line of output.
     fn run_expecting_refusal(&self) -> (i32, String) {
         let before = self.snapshot_file_names();
         let output = self.run_script();
         assert_eq!(self.snapshot_file_names(), before);
-        let said = String::from_utf8(output.stderr).unwrap();
-        let said = said
+        let reported = String::from_utf8(output.stderr).unwrap();
+        let reported = reported
             .lines()
             .last()
             .and_then(|line| line.strip_prefix("no snapshot was taken: "));
-        (output.status.code().unwrap(), said.unwrap().to_owned())
+        (output.status.code().unwrap(), reported.unwrap().to_owned())
     }
 
     fn snapshot_file_names(&self) -> Vec<String> {
@@ -180,12 +181,12 @@ impl FakeServer {
 fn a_snapshot_has_its_name_its_mode_and_its_contents() {
     let server = FakeServer::new(3);
     server.add_snapshot_file(".main.scheduled.partial.part");
-    let said = server.run_expecting_snapshot();
+    let reported = server.run_expecting_snapshot();
     assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
     let file = server.path("snapshots/main-20260101T000000Z-r42.db");
     assert!(
-        said.contains(&format!("took {} of 1056 bytes", file.display())),
-        "{said}"
+        reported.contains(&format!("took {} of 1056 bytes", file.display())),
+        "{reported}"
     );
     assert_eq!(fs::read(&file).unwrap(), fs::read(server.path("sent")).unwrap());
     assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -208,10 +209,10 @@ fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
     // A clock that was ahead does not have the new ones deleted.
     server.add_snapshot_file("main-20990101T000000Z-r1.db");
     server.set_timestamp("20260105T000000Z");
-    let said = server.run_expecting_snapshot();
+    let reported = server.run_expecting_snapshot();
     assert!(
-        said.contains("main-20260103T000000Z-r42.db") && said.matches("deleted").count() == 2,
-        "{said}"
+        reported.contains("main-20260103T000000Z-r42.db") && reported.matches("deleted").count() == 2,
+        "{reported}"
     );
     let mut left = server.snapshot_file_names();
     left.retain(|name| !others.contains(&name.as_str()));
@@ -228,8 +229,8 @@ fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
 fn the_members_certificate_is_used_when_roots_has_expired() {
     let server = FakeServer::new(1);
     server.create_marker_file("ended");
-    let said = server.run_expecting_snapshot();
-    assert!(said.contains("certificate has expired"), "{said}");
+    let reported = server.run_expecting_snapshot();
+    assert!(reported.contains("certificate has expired"), "{reported}");
     assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
 }
 
@@ -239,8 +240,8 @@ fn no_snapshot_is_taken_of_data_that_may_be_stale() {
     server.add_snapshot_file("main-20250101T000000Z-r5.db");
     let refused = |status: &str, words: &str| {
         server.set_endpoint_status(status);
-        let (code, said) = server.run_expecting_refusal();
-        assert!(code == 75 && said.contains(words), "{code}: {said}");
+        let (code, reported) = server.run_expecting_refusal();
+        assert!(code == 75 && reported.contains(words), "{code}: {reported}");
     };
     refused(&HEALTHY_STATUS_JSON.replace("\"leader\":8,", ""), "knows no leader");
     refused(
@@ -269,8 +270,8 @@ fn an_incomplete_snapshot_leaves_nothing_and_deletes_nothing() {
     let server = FakeServer::new(1);
     server.add_snapshot_file("main-20250101T000000Z-r5.db");
     let failed = |words: &str| {
-        let (code, said) = server.run_expecting_refusal();
-        assert!(code == 1 && said.contains(words), "{code}: {said}");
+        let (code, reported) = server.run_expecting_refusal();
+        assert!(code == 1 && reported.contains(words), "{code}: {reported}");
     };
     let complete = fs::read(server.path("sent")).unwrap();
     fs::write(server.path("sent"), &complete[1..]).unwrap();
@@ -289,10 +290,10 @@ fn the_disk_is_not_filled() {
     let server = FakeServer::new(1);
     let text = fs::read_to_string(server.path("script")).unwrap();
     fs::write(server.path("script"), text.replace("reserve=0", "reserve=999999999999")).unwrap();
-    let (code, said) = server.run_expecting_refusal();
+    let (code, reported) = server.run_expecting_refusal();
     assert!(
-        code == 75 && said.contains("999999999999 more have to stay free"),
-        "{code}: {said}"
+        code == 75 && reported.contains("999999999999 more have to stay free"),
+        "{code}: {reported}"
     );
     assert!(!server.path("snapshots/.main.scheduled.partial").exists());
 }
@@ -326,10 +327,10 @@ fn directories_that_are_removed_with_the_member_are_refused() {
     }
 }
 
-/// Runs only if systemd is installed.
+/// The test runs only if systemd is installed.
 #[test]
 fn systemd_reads_the_units() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let main = ClusterName::parse("main").unwrap();
     let layout = Layout::new(&main, None).unwrap();
     let what = SnapshotSchedule {
@@ -344,7 +345,7 @@ fn systemd_reads_the_units() {
         publishes_metrics: false,
     };
     let write = |name: String, text: String| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::write(&path, text).unwrap();
         path
     };
@@ -360,12 +361,15 @@ fn systemd_reads_the_units() {
         return;
     }
     let output = verify.unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    let ours: Vec<&str> = said.lines().filter(|line| line.contains("etcd-snapshot@")).collect();
+    let reported = String::from_utf8(output.stderr).unwrap();
+    let ours: Vec<&str> = reported
+        .lines()
+        .filter(|line| line.contains("etcd-snapshot@"))
+        .collect();
     // The message about the missing script has two forms.
     assert!(
         ours.iter()
             .all(|line| line.contains("not executable") || line.contains("No such file")),
-        "{said}"
+        "{reported}"
     );
 }

@@ -1,26 +1,27 @@
-//! As much of etcd's database file (bbolt) as it takes to know what is in a snapshot: its two meta pages, and a walk down a tree of
-//! pages. Nothing in the file is trusted: every length is checked, and no walk goes round in circles.
+//! A minimal reader of etcd's database file (bbolt), enough to get a snapshot's metadata: the two meta pages, and a
+//! walk down a tree of pages. Nothing in the file is trusted: every length is checked, and no walk can loop.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 
 use super::DatabaseMetadata;
 
-/// bbolt's `magic` and the version of its format.
+/// The `magic` number in bbolt's meta pages.
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
 const BBOLT_FORMAT_VERSION: u32 = 2;
-/// Bytes of a page's header: its number, flags, count of elements, count of pages that it runs over to.
+/// The length of a page's header: its number, flags, count of elements, and count of overflow pages.
 const PAGE_HEADER_LEN: usize = 16;
-/// Bytes of an element in a page, and of a bucket's header.
+/// The length of an element in a page, and of a bucket's header.
 const ELEMENT_LEN: usize = 16;
 const BRANCH_PAGE_FLAG: u16 = 0x01;
 const LEAF_PAGE_FLAG: u16 = 0x02;
-/// The mark of an element that is a bucket.
+/// The flag of a leaf element that is a bucket.
 const BUCKET_ELEMENT_FLAG: u32 = 0x01;
 const VALID_PAGE_SIZES: std::ops::RangeInclusive<u64> = 512..=65536;
-/// No tree of 8 GiB is that deep.
+/// The limit of a walk down a tree. No tree in a database of 8 GiB is that deep.
 const MAX_TREE_DEPTH: usize = 32;
-/// No page with keys and small values is larger; a value of etcd's may be a few MiB.
+/// The size limit of a page with its overflow pages. A value in etcd may have a few MiB, and no page is larger than
+/// this.
 const MAX_PAGE_BYTES: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -38,19 +39,19 @@ impl From<io::Error> for DatabaseError {
     }
 }
 
-/// The newer one of the meta pages.
+/// An opened bbolt database: its page size and root page, from the newer of its two meta pages.
 pub(super) struct Database {
     page_size: u64,
     root_page: u64,
 }
 
-/// A bucket: the page of its root, or that page itself where it is small.
+/// A bbolt bucket: the number of its root page or, for a small inline bucket, that page itself.
 enum Bucket {
     RootPage(u64),
     Inline(Page),
 }
 
-/// A page, or a run of them.
+/// The bytes of a bbolt page, including its overflow pages.
 struct Page(Vec<u8>);
 
 struct LeafElement<'a> {
@@ -94,7 +95,7 @@ impl Database {
             .as_deref()
             .map_or(Some(1), main_revision)
             .ok_or(INVALID_PAGE_ERROR)?;
-        // Where everything was compacted away, no key says how far it had come (etcd's `restore` of its key-value store).
+        // If everything was compacted away, no key has the latest revision (etcd's `restore` of its key-value store).
         for name in [&b"finishedCompactRev"[..], b"scheduledCompactRev"] {
             let value = self.get_value(file, b"meta", name)?;
             revision = revision.max(value.as_deref().and_then(main_revision).unwrap_or(0));
@@ -143,7 +144,8 @@ impl Database {
         Ok(page.leaf_elements()?.last().map(|leaf| leaf.key.to_vec()))
     }
 
-    /// From a bucket's root to a leaf, by the element that `choose` says.
+    /// Walks from a bucket's root to a leaf page. At each branch page, `choose` returns the index of the element to
+    /// follow.
     fn descend_to_leaf(
         &self,
         file: &mut File,
@@ -194,7 +196,7 @@ impl Page {
         read_u16_le(&self.0, 10).map_or(0, usize::from)
     }
 
-    /// The branch in which a key is, if it is there.
+    /// The index of the element of this branch page whose subtree would contain `key`.
     fn branch_index_for_key(&self, key: &[u8]) -> Option<usize> {
         let after = (0..self.element_count()).find(|at| self.branch_key(*at).is_none_or(|first| first > key));
         Some(after.unwrap_or(self.element_count()).saturating_sub(1))
@@ -236,7 +238,7 @@ struct MetaPage {
     transaction_id: u64,
 }
 
-/// A meta page, if it is one: its own checksum (FNV-1a) is in it.
+/// Parses a bbolt meta page. `None` if its magic number, format, page size or checksum (FNV-1a) is invalid.
 fn parse_meta_page(page: &[u8]) -> Option<MetaPage> {
     let body = page.get(PAGE_HEADER_LEN..PAGE_HEADER_LEN + 56)?;
     let checksum = body.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

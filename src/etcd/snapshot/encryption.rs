@@ -10,7 +10,8 @@ use crate::host::Secret;
 use crate::input::{self, KeyTextError};
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
-/// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
+/// The size limit of an age header, enough for forty post-quantum recipients. The library would read a header of any
+/// length into memory.
 const MAX_HEADER_BYTES: u64 = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +48,7 @@ fn parse_recipient(text: &str) -> Option<Box<dyn Recipient>> {
     }
 }
 
-/// Whether a text is a public key of age. It has only letters and digits then.
+/// Whether a text is a valid age public key. Such a key has only letters and digits.
 #[must_use]
 pub fn is_recipient(text: &str) -> bool {
     text.starts_with("age1") && parse_recipient(text).is_some()
@@ -59,7 +60,7 @@ fn read_header_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Whether the file begins as those of age do.
+/// Whether the file begins with the header of an age-encrypted file.
 #[must_use]
 pub fn is_encrypted(path: &Path) -> bool {
     path.is_file() && read_header_bytes(path).is_ok_and(|head| head.starts_with(AGE_MAGIC))
@@ -68,7 +69,7 @@ pub fn is_encrypted(path: &Path) -> bool {
 /// Encrypts a file, so that each of the recipients can read it.
 ///
 /// # Errors
-/// If a recipient is invalid, or a file fails.
+/// If a recipient is invalid, or reading or writing fails.
 pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Result<()> {
     let recipients = recipients
         .iter()

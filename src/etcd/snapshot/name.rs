@@ -1,4 +1,4 @@
-//! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, with `.age` behind it if it is encrypted.
+//! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, with `.age` appended if it is encrypted.
 
 use crate::host::Fragment;
 use std::fmt;
@@ -7,26 +7,27 @@ use time::format_description::BorrowedFormatItem;
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
-/// The same grammar as shell functions, for the scripts on servers.
+/// The shell functions with which scripts on servers recognize snapshot file names, by the same rules as
+/// [`SnapshotName`].
 pub const SNAPSHOT_NAME_FUNCTIONS: Fragment = Fragment::functions(include_str!("name.sh"), &[]);
 
 const TIMESTAMP_FORMAT: &[BorrowedFormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
 
-/// The parts of a name. Older snapshots sort first.
+/// The parts of a snapshot's file name. Older snapshots sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
-    /// By the clock of the machine that took it.
+    /// When the snapshot was taken, by the clock of the machine that took it.
     pub taken_at: OffsetDateTime,
-    /// Of the newest change in it.
+    /// The revision of the newest change in the snapshot.
     pub revision: i64,
     pub cluster: String,
-    /// With age.
+    /// Whether the file is encrypted with age.
     pub is_encrypted: bool,
 }
 
 impl SnapshotName {
-    /// `None` for any other file, and for snapshots of other clusters.
+    /// Parses the file name of a snapshot of `cluster`. `None` for any other file, and for snapshots of other clusters.
     #[must_use]
     pub fn parse(cluster: &str, text: &str) -> Option<Self> {
         let (stamp, rest) = text.strip_prefix(cluster)?.strip_prefix('-')?.split_once("-r")?;
@@ -40,7 +41,7 @@ impl SnapshotName {
         (name.revision >= 0 && name.taken_at.year() >= 0 && name.to_string() == text).then_some(name)
     }
 
-    /// Its time in RFC 3339.
+    /// When the snapshot was taken, in RFC 3339.
     #[must_use]
     pub fn taken_at_rfc3339(&self) -> String {
         self.taken_at.format(&Rfc3339).unwrap_or_default()
@@ -60,14 +61,14 @@ mod tests {
     use super::*;
 
     fn output_in_each_shell(call: &str, name: &str) -> Vec<String> {
-        let said = crate::host::test_shells().map(|shell| {
+        let reported = crate::host::test_shells().map(|shell| {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .args(["-c", &format!("set -eu\n{SNAPSHOT_NAME_FUNCTIONS}{call}"), "sh", name])
                 .output();
             String::from_utf8(ran.unwrap().stdout).unwrap().trim_end().to_owned()
         });
-        said.collect()
+        reported.collect()
     }
 
     #[test]
@@ -87,8 +88,9 @@ mod tests {
             "main-*.db",
         ] {
             let time = SnapshotName::parse("main", name).map_or("", |_| "20260131235959");
-            for said in output_in_each_shell("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
-                assert_eq!(said, time, "{name}");
+            for reported in output_in_each_shell("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name)
+            {
+                assert_eq!(reported, time, "{name}");
             }
         }
         for name in output_in_each_shell("snapshot_name main \"$(snapshot_stamp)\" 7", "") {

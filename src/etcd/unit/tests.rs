@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 use super::*;
 use crate::core::topology::ClusterName;
 
-/// A server's files below a temporary folder, with a stand-in for etcd that tells which file it was started with.
+/// A server's files in a temporary directory, with a fake etcd that prints the configuration file that it was started
+/// with.
 struct FakeServer {
     root: tempfile::TempDir,
     layout: Layout,
@@ -18,13 +19,13 @@ impl FakeServer {
         let layout = Layout::new(&ClusterName::parse("main").unwrap(), None)
             .unwrap()
             .under_root(root.path());
-        for folder in [layout.etc_dir(), layout.run_dir(), layout.data_dir()] {
-            fs::create_dir_all(folder).unwrap();
+        for dir in [layout.etc_dir(), layout.run_dir(), layout.data_dir()] {
+            fs::create_dir_all(dir).unwrap();
         }
         fs::write(layout.config_file(), "existing\n").unwrap();
         fs::write(layout.bootstrap_config_file(), "new\n").unwrap();
         fs::write(layout.join_config_file(), "joining\n").unwrap();
-        // The member's user is one that there is, and may go where its data is.
+        // The member's user must be one that exists, and that can access the data directory.
         let text = render_guard(&layout).replace("\nuser=etcd-main\n", "\nuser=nobody\n");
         let hosts = format!(
             "\nhosts_file={}\nrest=0.1\nlocks={}\n",
@@ -34,8 +35,8 @@ impl FakeServer {
         let text = text.replace("\nhosts_file=/etc/hosts\nrest=5\n", &hosts);
         fs::write(layout.guard_file(), text).unwrap();
         if rustix::process::geteuid().is_root() {
-            for folder in [root.path(), layout.data_dir().as_ref()] {
-                fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+            for dir in [root.path(), layout.data_dir().as_ref()] {
+                fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).unwrap();
             }
             std::os::unix::fs::chown(layout.data_dir(), Some(65534), Some(65534)).unwrap();
         }
@@ -57,7 +58,8 @@ impl FakeServer {
             .unwrap()
     }
 
-    /// Starts the unit once. Returns etcd's arguments, or the refusal.
+    /// Runs the guard as the unit does for one start. Returns the configuration that etcd was started with, or else the
+    /// guard's refusal.
     fn start_member(&self) -> Result<String, String> {
         let prepared = self.run_guard(&["prepare"]);
         assert!(prepared.status.success(), "{prepared:?}");
@@ -182,7 +184,7 @@ fn a_member_bootstraps_only_once() {
     machine.write_permit(&machine.layout.etc_dir().join("founding-permit"));
     assert_eq!(machine.start_member().as_deref(), Ok("new"));
     assert!(!machine.has_permit());
-    // Killed before it had a log: no second founding.
+    // Killed before it had a log: no second bootstrap.
     let refusal = machine.start_member().unwrap_err();
     assert!(
         refusal.contains("holds no data of a member") && refusal.contains("terraform apply"),
@@ -266,7 +268,7 @@ fn leftovers_of_an_interrupted_start_are_moved_aside() {
 #[test]
 fn a_permit_that_cannot_be_removed_allows_no_bootstrap() {
     let machine = FakeServer::new();
-    // A folder can't be removed by rm -f, not even by root.
+    // A directory can't be removed by rm -f, not even by root.
     fs::create_dir(machine.layout.etc_dir().join("founding-permit")).unwrap();
     assert_eq!(machine.run_guard(&["prepare"]).status.code(), Some(1));
     assert!(
@@ -316,14 +318,14 @@ fn the_hosts_file_has_the_peer_names_before_each_start() {
 
     // If the guard can't edit the file, it warns and still starts etcd.
     fs::write(&hosts, block.repeat(2)).unwrap();
-    let said = String::from_utf8(machine.run_guard(&["prepare"]).stderr).unwrap();
+    let reported = String::from_utf8(machine.run_guard(&["prepare"]).stderr).unwrap();
     assert!(
-        said.contains("someone edited them") && said.contains("are not in"),
-        "{said}"
+        reported.contains("someone edited them") && reported.contains("are not in"),
+        "{reported}"
     );
     assert_eq!(machine.start_member().unwrap(), "existing");
 
-    // Run for a change it looks until nothing changes any more, and says nothing then.
+    // When it runs for a change, it checks until nothing changes any more, and prints nothing then.
     fs::write(&hosts, "").unwrap();
     let guarded = machine.run_guard(&["keep-names"]);
     assert!(guarded.status.success() && read() == block, "{guarded:?}");
@@ -358,12 +360,12 @@ fn systemd_rates_the_services_as_well_sandboxed() {
         lowest_port: 2379,
     };
     let [(_, names), _] = hosts_file::watcher::render_units(&main, layout.guard_file().as_str());
-    for (unit, most) in [
+    for (unit, max) in [
         (render(&layout, &spec), 1.7),
         (names, 3.1),
         (hosts_file::look_up::render_service_unit(&main), 3.7),
     ] {
-        assert_exposure_at_most(most, &unit);
+        assert_exposure_at_most(max, &unit);
     }
 }
 
@@ -385,31 +387,34 @@ fn the_other_units_keep_their_bytes() {
     insta::assert_snapshot!([render(&layout, &rare), names, watcher, look_up.concat()].concat() + "(end)");
 }
 
-/// Wants systemd to think that a service may do no more than `most`, from 0 to 10. Its `systemd-analyze` tells that of a file from version 250 on.
-pub(crate) fn assert_exposure_at_most(most: f64, unit: &str) {
+/// Asserts that `systemd-analyze security` gives a unit an exposure score, from 0 to 10, no higher than the given one.
+/// Skipped if systemd is older than 250, which can't rate a file.
+pub(crate) fn assert_exposure_at_most(max: f64, unit: &str) {
     let version = std::process::Command::new("systemd-analyze").arg("--version").output();
-    let version = version.ok().and_then(|said| String::from_utf8(said.stdout).ok());
-    let number = version.and_then(|said| said.split(' ').nth(1)?.parse::<u32>().ok());
+    let version = version
+        .ok()
+        .and_then(|reported| String::from_utf8(reported.stdout).ok());
+    let number = version.and_then(|reported| reported.split(' ').nth(1)?.parse::<u32>().ok());
     if !etcd_lab::needs::prerequisite("systemd-analyze 250", number.is_some_and(|number| number >= 250)) {
         return;
     }
     let found = systemd_exposure_score(unit);
     assert!(
-        found.is_some_and(|found| found <= most),
-        "{found:?}, at most {most}: {unit}"
+        found.is_some_and(|found| found <= max),
+        "{found:?}, at most {max}: {unit}"
     );
 }
 
 fn systemd_exposure_score(unit: &str) -> Option<f64> {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("unit.service");
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("unit.service");
     std::fs::write(&file, unit).expect("it is written");
     let analyze = ["security", "--offline=true", "--no-pager"];
     let output = std::process::Command::new("systemd-analyze")
         .args(analyze)
         .arg(file)
         .output();
-    let said = String::from_utf8(output.ok()?.stdout).expect("text");
-    let (_, rest) = said.lines().last()?.split_once(": ")?;
+    let reported = String::from_utf8(output.ok()?.stdout).expect("text");
+    let (_, rest) = reported.lines().last()?.split_once(": ")?;
     rest.split(' ').next()?.parse().ok()
 }

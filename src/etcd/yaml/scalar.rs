@@ -3,7 +3,7 @@
 use saphyr_parser::{ScalarStyle, Tag};
 use serde_json::{Number, Value};
 
-/// The value of a scalar; else the tag that is not one of the core schema's.
+/// Converts a scalar to a JSON value. The error is the scalar's tag, if that is not in the core schema.
 pub(super) fn resolve_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
     match tag {
         None if style == ScalarStyle::Plain => Ok(resolve_plain_scalar(text)),
@@ -13,7 +13,7 @@ pub(super) fn resolve_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) 
             "null" | "bool" | "int" | "float" => Ok(resolve_plain_scalar(text)),
             _ => Err(tag.to_string()),
         },
-        // `!` alone says that it is a text.
+        // The tag `!` alone marks a string.
         Some(tag) if tag.handle.len() + tag.suffix.len() == 1 => Ok(text.into()),
         Some(tag) => Err(tag.to_string()),
     }

@@ -11,13 +11,13 @@ fn parse_error_message(text: &str) -> String {
 fn values_have_the_types_of_the_core_schema() {
     let text = "name: a1\nquota-backend-bytes: 2147483648\nclient-cert-auth: true\nempty:\nratio: 0.5\nnegative: -1\n\
         log-outputs: [stderr, '/var/log/etcd']\npeer-transport-security:\n  cert-file: \"/x\"\n  same: &it [a]\n  again: *it\n";
-    let wanted = json!({
+    let desired = json!({
         "name": "a1", "quota-backend-bytes": 2_147_483_648_u64, "client-cert-auth": true, "empty": null, "ratio": 0.5, "negative": -1,
         "log-outputs": ["stderr", "/var/log/etcd"],
         "peer-transport-security": {"cert-file": "/x", "same": ["a"], "again": ["a"]},
     });
-    assert_eq!(Value::Object(parse_options(text).unwrap()), wanted);
-    for (text, wanted) in [
+    assert_eq!(Value::Object(parse_options(text).unwrap()), desired);
+    for (text, desired) in [
         ("0x1F", json!(31)),
         ("-0o17", json!(-15)),
         ("+7", json!(7)),
@@ -48,7 +48,7 @@ fn values_have_the_types_of_the_core_schema() {
         ("!!map {a: 1}", json!({"a": 1})),
         ("|-\n  a\n  b", json!("a\nb")),
     ] {
-        assert_eq!(parse_options(&format!("x: {text}")).unwrap()["x"], wanted, "{text}");
+        assert_eq!(parse_options(&format!("x: {text}")).unwrap()["x"], desired, "{text}");
     }
 }
 
@@ -79,8 +79,8 @@ fn only_a_file_of_options_is_accepted() {
         ("a: *b", ""),
         ("a: &a [*a]", "aliases"),
     ] {
-        let said = parse_error_message(text);
-        assert!(said.contains(why), "{text:?}: {said}");
+        let reported = parse_error_message(text);
+        assert!(reported.contains(why), "{text:?}: {reported}");
     }
     assert_eq!(parse_options("'<<': 1").unwrap()["<<"], 1);
 }
@@ -104,7 +104,8 @@ fn a_file_whose_aliases_expand_too_much_is_refused() {
     assert!(parse_error_message(&format!("a:\n{}", "- ".repeat(100_000))).contains("nest deeper"));
 }
 
-/// As long as a file may be, in every form that could cost more than its length: the bound holds ten times over on a busy machine.
+/// Parses files of the maximum size, in every form that could cost more than its length. The time limit has a tenfold
+/// margin on a busy machine.
 #[test]
 fn no_file_takes_long_to_parse() {
     let pieces = [
@@ -173,11 +174,11 @@ proptest! {
         let _ = parse_options(&text);
     }
 
-    /// YAML is a superset of JSON.
+    /// YAML is a superset of JSON, so any JSON object must parse to the same value.
     #[test]
     fn json_is_read_as_json(names in prop::collection::btree_map("[ -~é]{0,8}", "\\PC{0,8}", 0..8)) {
-        let wanted: Options = names.into_iter().map(|(name, text)| (name, text.into())).collect();
-        let text = serde_json::to_string(&wanted).unwrap();
-        prop_assert_eq!(parse_options(&text).unwrap(), wanted);
+        let desired: Options = names.into_iter().map(|(name, text)| (name, text.into())).collect();
+        let text = serde_json::to_string(&desired).unwrap();
+        prop_assert_eq!(parse_options(&text).unwrap(), desired);
     }
 }

@@ -1,10 +1,10 @@
-//! The links that are not up, and why.
+//! Diagnoses SSH links that did not come up.
 
 use super::*;
 use crate::host::manual_commands;
 
 impl LinkReconciler<'_> {
-    /// Each link that is not up, with the reason.
+    /// Lists each link that is not up, with the reason.
     pub(super) async fn diagnose_failed_links(
         &self,
         all: &BTreeMap<ServerName, ServerLinks>,
@@ -13,7 +13,7 @@ impl LinkReconciler<'_> {
         down: &ResultsByServer<BTreeSet<SocketAddr>>,
     ) -> Vec<FailedLink> {
         let (mut missing, mut without_ssh) = (Vec::new(), Vec::new());
-        // A server that is down keeps no link, which is no fault of the link.
+        // A server that is down has no link, which is not a failure of the link.
         let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(ServerStepError::SshConnection(_))));
         for (from, links) in all {
             let Some(Ok(places)) = down.get(from.as_str()) else {
@@ -26,21 +26,21 @@ impl LinkReconciler<'_> {
                 .iter()
                 .filter(|(_, place)| unwritten || places.contains(place))
             {
-                // On a relay it is the other one that keeps the link.
+                // On a relay, it is the other server that opens the link.
                 let reached = links.peers_via_relays.get(to).and_then(BTreeMap::first_key_value);
-                let (keeper, relay, route) =
+                let (outbound_server, relay, route) =
                     match (reached, all.get(to).and_then(|links| links.opened_to_relays.get(from))) {
                         (Some((relay, route)), _) => (from, relay, route),
                         (None, Some(route)) => (to, from, route),
                         (None, None) => continue,
                     };
-                if !is_reached(keeper.as_str()) || !is_reached(to.as_str()) {
+                if !is_reached(outbound_server.as_str()) || !is_reached(to.as_str()) {
                     continue;
                 }
                 missing.push(FailedLink {
                     unreachable_server: to.to_string(),
                     source_server: from.to_string(),
-                    outbound_server: keeper.to_string(),
+                    outbound_server: outbound_server.to_string(),
                     relay: relay.to_string(),
                     relay_endpoint: route.relay_endpoint.clone(),
                     reason: String::new(),
@@ -69,7 +69,7 @@ impl LinkReconciler<'_> {
         if missing.is_empty() {
             return without_ssh;
         }
-        let said = &self.last_ssh_log_lines(&missing).await;
+        let reported = &self.last_ssh_log_lines(&missing).await;
         for one in &mut missing {
             let failed = |name: &str| {
                 let keys = keys.get(name)?;
@@ -79,7 +79,8 @@ impl LinkReconciler<'_> {
                 lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
             };
             let heard = || {
-                said.get(&(one.outbound_server.clone(), self.unit_name_for_link(one)))
+                reported
+                    .get(&(one.outbound_server.clone(), self.unit_name_for_link(one)))
                     .cloned()
             };
             let taken = || {
@@ -120,7 +121,7 @@ impl LinkReconciler<'_> {
         }
     }
 
-    /// The last message of ssh for each link, by the server that keeps it and its unit.
+    /// The last message that ssh logged for each failed link, by `outbound_only` server and unit name.
     async fn last_ssh_log_lines(&self, missing: &[FailedLink]) -> BTreeMap<(String, String), String> {
         let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for one in missing {
@@ -131,7 +132,7 @@ impl LinkReconciler<'_> {
         }
         let servers = self.servers_matching(|name| units.contains_key(name));
         let units = &units;
-        let asked = run_on_each_server(
+        let queried = run_on_each_server(
             self.connections,
             &servers,
             self.timeout,
@@ -146,18 +147,18 @@ impl LinkReconciler<'_> {
                 host.run_checked(&script).await
             },
         );
-        let mut said = BTreeMap::new();
-        for (name, output) in asked.await {
+        let mut reported = BTreeMap::new();
+        for (name, output) in queried.await {
             let Ok(output) = output else { continue };
             for (unit, line) in output.values("said").filter_map(|line| line.split_once(' ')) {
-                said.insert((name.clone(), unit.to_owned()), line.to_owned());
+                reported.insert((name.clone(), unit.to_owned()), line.to_owned());
             }
         }
-        said
+        reported
     }
 }
 
-/// Sets the outcome of the pairs that lack their link.
+/// Sets the preflight outcome of each dialed pair of servers whose SSH link failed.
 pub(crate) fn mark_pairs_with_failed_links<'p>(
     down: &[FailedLink],
     pairs: impl IntoIterator<Item = &'p mut DialedPair>,

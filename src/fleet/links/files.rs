@@ -9,18 +9,18 @@ use crate::host::FileSpec;
 use crate::host::sandbox::Sandbox;
 use crate::host::unit::{self, NETWORK_ONLINE_TARGET, RestartPolicy, StartedWhen, unit_path};
 
-/// The folder with the keys and the settings of links.
+/// The directory on a server with the keys and settings of SSH links.
 pub(super) const LINKS_DIR: &str = "/etc/etcd-links";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReportedLinkKeys {
-    /// The one in use, and the next one while it is replaced.
+    /// The server's public keys for opening links: the one in use and, during a rotation, the next one.
     pub client_keys: Vec<String>,
     pub host_keys: Vec<String>,
-    /// By the names of servers: whose keys it lets in, and which host keys it believes.
+    /// The keys of other servers that this one already trusts, by key file and server name.
     pub trusted_keys: BTreeMap<(TrustFile, String), Vec<String>>,
     pub missing_command: Option<String>,
-    /// Another process that listens at the port for links.
+    /// Another process that already listens at the relay port, if there is one.
     pub port_holder: Option<String>,
 }
 
@@ -30,14 +30,15 @@ pub(super) enum TrustFile {
     KnownHosts,
 }
 
-/// A public key, if it is one of the kind that links have.
+/// Validates and normalizes an `ssh-ed25519` public key, the only kind that links use. `None` for any other text.
 pub(super) fn parse_ed25519_public_key(text: &str) -> Option<String> {
     let base64 = text.trim().strip_prefix("ssh-ed25519 ")?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     (base64.len() == 68 && base64.bytes().all(plain)).then(|| format!("ssh-ed25519 {base64}"))
 }
 
-/// The keys of a file, each by the name of its server: the last word of a line in `authorized_keys`, and the first one in `known_hosts`.
+/// Parses `authorized_keys` or `known_hosts` into keys by server name. The name is a line's last field in
+/// `authorized_keys`, and its first in `known_hosts`.
 pub(super) fn parse_keys_by_server(text: &str, kind: TrustFile) -> BTreeMap<(TrustFile, String), Vec<String>> {
     let keys = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -59,7 +60,7 @@ pub(super) fn parse_keys_by_server(text: &str, kind: TrustFile) -> BTreeMap<(Tru
     all
 }
 
-/// A service of systemd's that keeps or takes links.
+/// A systemd service that opens or accepts SSH links.
 pub(super) struct LinkUnit {
     pub name: String,
     description: String,
@@ -87,7 +88,7 @@ impl LinkUnit {
     }
 }
 
-/// The services of one server.
+/// The link services that one server needs.
 pub(super) fn link_units(cluster: &str, links: &ServerLinks, server: &Server) -> Vec<LinkUnit> {
     let route = |relay: &ServerName,
                  RelayConnection {
@@ -142,7 +143,7 @@ pub(super) fn peer_route_unit_name(cluster: &str, peer: &str) -> String {
 
 /// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
 pub(super) fn sshd_config(cluster: &str, port: u16, links: &ServerLinks) -> String {
-    // Either all who keep links may connect to others, or none: see the test.
+    // Either all servers that open links may connect to others, or none: see the test.
     let open: BTreeSet<String> = links
         .accepted_from
         .values()
@@ -161,7 +162,7 @@ pub(super) fn sshd_config(cluster: &str, port: u16, links: &ServerLinks) -> Stri
     )
 }
 
-/// The keys that a relay accepts, each with its permissions.
+/// The text of a relay's `authorized_keys`: the keys that it accepts, each with its permissions.
 pub(super) fn authorized_keys(links: &ServerLinks, key: impl Fn(&str) -> Vec<String>) -> String {
     links
         .accepted_from

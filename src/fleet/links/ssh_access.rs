@@ -1,4 +1,5 @@
-//! Servers that Terraform reaches through their own link. No change may end that link while it is needed.
+//! Protects SSH access to servers that Terraform reaches through their own link. No change may close that link while it
+//! is needed.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +16,12 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
-/// By relay: the servers that keep a link there, with their rights.
+/// Links that stay open for leaving servers: for each relay, the servers whose links it accepts, with their
+/// permissions.
 pub(crate) type RetainedLinks = BTreeMap<ServerName, BTreeMap<ServerName, RelayPermissions>>;
 
-/// A server with `ssh_link`, whose `ssh` also has the host, port and bastion that `ssh.config_file` gives it.
+/// A copy of a server's value. If it has `ssh_link`, its `ssh` also gets the host, port and bastion that result from
+/// `ssh.config_file`.
 fn resolve_ssh_if_linked(connections: &Connections, server: &Value) -> Value {
     let mut server = server.clone();
     if server.known(SERVER.ssh_link()) == Some(true) {
@@ -27,7 +30,8 @@ fn resolve_ssh_if_linked(connections: &Connections, server: &Value) -> Value {
     server
 }
 
-/// The same for any server. Values that are not known yet stay so.
+/// Sets a server's `ssh` to the host, port and bastion that the provider would connect through. Changes nothing while
+/// its `ssh` has unknown values.
 pub(crate) fn resolve_ssh_route(connections: &Connections, server: &mut Value) {
     let model = from_value(&server.unknown_as_null())
         .ok()
@@ -47,14 +51,15 @@ pub(crate) fn resolve_ssh_route(connections: &Connections, server: &mut Value) {
     );
 }
 
-/// `host` is where SSH connects to.
+/// Whether Terraform reaches this server through the server's own SSH link. `host` is the address that SSH connects to.
 fn is_reached_by_link(server: &ServerModel, host: Option<&str>) -> bool {
     server.outbound_only == Some(true)
         && server.ssh_link == Some(true)
         && matches!(host, Some("127.0.0.1" | "localhost"))
 }
 
-/// The links of the servers that leave, and can only be cleared through them. Relays take these until that is done.
+/// The links of leaving servers that can only be cleaned up through those links. Relays keep accepting them until that
+/// is done.
 pub(crate) fn links_needed_for_cleanup(
     connections: &Connections,
     before: &ClusterModel,
@@ -68,7 +73,9 @@ pub(crate) fn links_needed_for_cleanup(
     let is_needed = |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(uses_link);
     let mut kept = RetainedLinks::new();
     for (relay, mut links) in links_by_server(topology, traffic) {
-        links.accepted_from.retain(|keeper, _| is_needed(keeper.as_str()));
+        links
+            .accepted_from
+            .retain(|outbound_server, _| is_needed(outbound_server.as_str()));
         if !links.accepted_from.is_empty() && after.servers.contains_key(relay.as_str()) {
             kept.insert(relay, links.accepted_from);
         }
@@ -76,7 +83,8 @@ pub(crate) fn links_needed_for_cleanup(
     kept
 }
 
-/// Checks a cluster's plan for a relay that goes or changes while it is the bastion of such a server.
+/// Refuses or warns if a plan removes or changes a relay that is Terraform's bastion for a server that it reaches
+/// through a link.
 pub(crate) fn check_bastion_relays(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return Diagnostics::new();
@@ -101,7 +109,7 @@ pub(crate) fn check_bastion_relays(connections: &Connections, prior: &Value, pla
     let is_cut =
         |name: &String| differs(name, SERVER.public_address()) || has_another_instance_id(&before[name], &after[name]);
     let is_in_doubt = |name: &String| differs(name, SERVER.machine_revision()) || differs(name, SERVER.host_key());
-    let mut said = Diagnostics::new();
+    let mut reported = Diagnostics::new();
     for (outbound_only_server, server) in after
         .iter()
         .filter(|(name, server)| before.contains_key(*name) && uses_link(server))
@@ -139,20 +147,20 @@ pub(crate) fn check_bastion_relays(connections: &Connections, prior: &Value, pla
             ),
         };
         if is_cut(relay) {
-            said.push(Diagnostic::from(SharedRefusal::BastionRelayChanged {
+            reported.push(Diagnostic::from(SharedRefusal::BastionRelayChanged {
                 outbound_only_server,
                 relay,
                 advice,
             }));
         } else if is_in_doubt(relay) {
-            said.push(Diagnostic::from(SharedWarning::BastionRelayMayChange {
+            reported.push(Diagnostic::from(SharedWarning::BastionRelayMayChange {
                 outbound_only_server,
                 relay,
                 advice,
             }));
         }
     }
-    said
+    reported
 }
 
 #[cfg(test)]
@@ -194,23 +202,26 @@ mod tests {
     #[test]
     fn changing_the_bastion_relay_of_a_linked_server_is_reported() {
         let prior = cluster_with_linked_server("192.0.2.1".into(), |_| ());
-        let said = |bastion: Value, attribute: &'static str| {
+        let reported = |bastion: Value, attribute: &'static str| {
             let planned = cluster_with_linked_server(bastion, |servers| match attribute {
                 "" => drop(servers.remove("a1")),
                 name => servers.get_mut("a1").unwrap().set(name, Value::Unknown),
             });
-            let said = check_bastion_relays(&Connections::default(), &prior, &planned)
+            let reported = check_bastion_relays(&Connections::default(), &prior, &planned)
                 .into_iter()
                 .next()?;
-            assert!(said.detail.contains("b1 (192.0.2.2)"), "{said:?}");
-            said.code
+            assert!(reported.detail.contains("b1 (192.0.2.2)"), "{reported:?}");
+            reported.code
         };
         let same = || Value::from("192.0.2.1");
-        assert_eq!(said(same(), ""), Some("bastion-relay-changed"));
-        assert_eq!(said(same(), "instance_id"), Some("bastion-relay-changed"));
-        assert_eq!(said(Value::Unknown, "public_address"), Some("bastion-relay-changed"));
-        assert_eq!(said(same(), "machine_revision"), Some("bastion-relay-may-change"));
-        assert_eq!(said(same(), "client_port"), None);
-        assert_eq!(said("192.0.2.2".into(), ""), None);
+        assert_eq!(reported(same(), ""), Some("bastion-relay-changed"));
+        assert_eq!(reported(same(), "instance_id"), Some("bastion-relay-changed"));
+        assert_eq!(
+            reported(Value::Unknown, "public_address"),
+            Some("bastion-relay-changed")
+        );
+        assert_eq!(reported(same(), "machine_revision"), Some("bastion-relay-may-change"));
+        assert_eq!(reported(same(), "client_port"), None);
+        assert_eq!(reported("192.0.2.2".into(), ""), None);
     }
 }

@@ -1,28 +1,30 @@
-//! The leader and the member list that most voters give. The survey and the status both decide by it. PURE.
+//! Finds the leader and the member list that a majority of the voters report. The survey and the status both use it.
+//! PURE.
 
 use std::collections::BTreeMap;
 
 use crate::etcd::api::{Member, Status};
 
-/// Whether this member's answer counts. A learner can't confirm a list, and nor can a member without a leader.
+/// Whether this member's response counts toward a majority. Neither a learner nor a member without a leader can confirm
+/// a member list.
 pub fn is_voter_with_leader(status: &Status) -> bool {
     status.has_leader() && !status.is_learner
 }
 
-/// The answer of a voter through which a quorum has confirmed a read.
+/// The leader and the member list that one voter reports, after a quorum has confirmed a read through it.
 #[derive(Debug)]
 pub struct VoterResponse {
     pub leader_id: u64,
     pub members: Vec<Member>,
-    /// It has another member's data, and so no voice.
+    /// Whether the voter runs on a copy of another member's data, so that its response does not count.
     pub has_copied_data: bool,
 }
 
 impl VoterResponse {
-    /// Whether both have the same leader and list. The list has no order.
+    /// Whether both responses have the same leader and member list, in any order.
     fn agrees_with(&self, other: &Self) -> bool {
-        let sorted = |answer: &Self| {
-            let mut members = answer.members.clone();
+        let sorted = |response: &Self| {
+            let mut members = response.members.clone();
             for one in &mut members {
                 one.peer_urls.sort_unstable();
                 one.client_urls.sort_unstable();
@@ -34,12 +36,15 @@ impl VoterResponse {
     }
 }
 
-/// The first voter with whom more than half of those that were `asked` agree. Copies don't count, on either side.
-pub fn find_majority_response(answers: &BTreeMap<usize, VoterResponse>, asked: usize) -> Option<usize> {
-    let own = || answers.iter().filter(|(_, answer)| !answer.has_copied_data);
-    let counted = asked.saturating_sub(answers.len() - own().count());
-    let agree = |answer: &VoterResponse| own().filter(|(_, other)| answer.agrees_with(other)).count();
-    own().find(|(_, answer)| agree(answer) * 2 > counted).map(|(at, _)| *at)
+/// The index of the first response with which more than half of the queried voters agree. Voters with copied data count
+/// neither as agreeing nor as queried.
+pub fn find_majority_response(responses: &BTreeMap<usize, VoterResponse>, queried: usize) -> Option<usize> {
+    let own = || responses.iter().filter(|(_, response)| !response.has_copied_data);
+    let counted = queried.saturating_sub(responses.len() - own().count());
+    let agree = |response: &VoterResponse| own().filter(|(_, other)| response.agrees_with(other)).count();
+    own()
+        .find(|(_, response)| agree(response) * 2 > counted)
+        .map(|(at, _)| *at)
 }
 
 #[cfg(test)]
@@ -64,32 +69,39 @@ mod tests {
     #[test]
     fn one_member_alone_is_no_majority() {
         let (honest, alone) = (|| voter_response(2, &[1, 2, 3]), || voter_response(2, &[2]));
-        let said =
+        let reported =
             |all: Vec<VoterResponse>| -> BTreeMap<usize, VoterResponse> { all.into_iter().enumerate().collect() };
-        assert_eq!(find_majority_response(&said(vec![honest()]), 3), None, "one of three");
-        assert_eq!(find_majority_response(&said(vec![honest(), honest()]), 3), Some(0));
+        assert_eq!(
+            find_majority_response(&reported(vec![honest()]), 3),
+            None,
+            "one of three"
+        );
+        assert_eq!(find_majority_response(&reported(vec![honest(), honest()]), 3), Some(0));
         for lie in [alone(), voter_response(2, &[1, 2, 9]), voter_response(1, &[1, 2, 3])] {
-            assert_eq!(find_majority_response(&said(vec![lie, honest(), honest()]), 3), Some(1));
+            assert_eq!(
+                find_majority_response(&reported(vec![lie, honest(), honest()]), 3),
+                Some(1)
+            );
         }
         let mut elsewhere = honest();
         elsewhere.members[0].peer_urls = vec!["https://x:2380".to_owned()];
         assert_eq!(
-            find_majority_response(&said(vec![elsewhere, honest(), honest()]), 3),
+            find_majority_response(&reported(vec![elsewhere, honest(), honest()]), 3),
             Some(1)
         );
         assert_eq!(
-            find_majority_response(&said(vec![alone()]), 1),
+            find_majority_response(&reported(vec![alone()]), 1),
             Some(0),
             "a cluster of one"
         );
         let mut unstarted = honest();
         unstarted.members[2].client_urls = vec!["https://x:2379".to_owned()];
         assert_eq!(
-            find_majority_response(&said(vec![unstarted, honest(), honest()]), 3),
+            find_majority_response(&reported(vec![unstarted, honest(), honest()]), 3),
             Some(1)
         );
         assert_eq!(
-            find_majority_response(&said(vec![honest(), alone()]), 2),
+            find_majority_response(&reported(vec![honest(), alone()]), 2),
             None,
             "no two agree"
         );

@@ -1,4 +1,4 @@
-//! A certificate to talk to a cluster's members with, for blocks that are not given the keys of its authorities.
+//! Borrows a client certificate from a server, for blocks that don't have the keys of the cluster's CAs.
 
 use std::time::Duration;
 
@@ -11,37 +11,40 @@ use crate::fleet::scripts::LEND_CERTIFICATE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Script;
 
-/// Talks to the members with the certificate that one of them has on its server, whichever is reached first.
+/// Creates a client for the cluster with the certificate of whichever server first provides a valid one.
 ///
 /// # Errors
-/// If none of the servers was reached, or none has a certificate.
+///
+/// If no server was reached, or none has a valid certificate.
 pub async fn client_with_borrowed_certificate<'a>(
     connections: &'a Connections,
     cluster: &'a ClusterModel,
     topology: &'a Topology,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<EtcdClient<'a>, String> {
     if let Some(etcd_client) = EtcdClient::with_borrowed_certificate(connections, cluster, topology, None) {
         return Ok(etcd_client);
     }
-    let mut asked: FuturesUnordered<_> = cluster
+    let mut queried: FuturesUnordered<_> = cluster
         .servers
         .keys()
         .map(|name| async move {
             let late = || {
                 Err(format!(
                     "server {name} did not answer within {}",
-                    humantime::format_duration(within)
+                    humantime::format_duration(time_limit)
                 ))
             };
-            let asked = borrow_from_server(connections, cluster, name, within);
-            let lent = tokio::time::timeout(within, asked).await.unwrap_or_else(|_| late())?;
-            let etcd_client = EtcdClient::with_borrowed_certificate(connections, cluster, topology, Some(lent));
+            let queried = borrow_from_server(connections, cluster, name, time_limit);
+            let borrowed = tokio::time::timeout(time_limit, queried)
+                .await
+                .unwrap_or_else(|_| late())?;
+            let etcd_client = EtcdClient::with_borrowed_certificate(connections, cluster, topology, Some(borrowed));
             etcd_client.ok_or_else(|| format!("the certificate on server {name} was not signed by the cluster's CA"))
         })
         .collect();
     let mut reasons = Vec::new();
-    while let Some(found) = asked.next().await {
+    while let Some(found) = queried.next().await {
         match found {
             Ok(etcd_client) => return Ok(etcd_client),
             Err(reason) => reasons.push(reason),
@@ -51,19 +54,20 @@ pub async fn client_with_borrowed_certificate<'a>(
     Err(reasons.join("; "))
 }
 
-/// Borrows a certificate from the server of this name.
+/// Reads a client certificate and its key from the server with this name.
 ///
 /// # Errors
-/// If it was not reached, or has no certificate.
+///
+/// If the server is unreachable, or has no certificate.
 pub async fn borrow_from_server(
     connections: &Connections,
     cluster: &ClusterModel,
     name: &str,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<BorrowedCertificate, String> {
     let server = cluster.server(name).map_err(|error| error.to_string())?;
     let host = connections
-        .connect(server, within, false)
+        .connect(server, time_limit, false)
         .await
         .map_err(|error| error.to_string())?;
     let script = Script::new("reading a certificate to talk to the members with")

@@ -1,4 +1,5 @@
-//! The connections between members that can't be opened. Dialling takes seconds, so it is for members that show a sign of it.
+//! Finds the connections between members that can't be opened. Dialing takes seconds, so it is done only for members
+//! that show a symptom.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +10,7 @@ use super::etcd_client::EtcdClient;
 use crate::core::topology::DialResult;
 use crate::fleet::servers::dialing::{self, DialTarget};
 
-/// How many connections a message lists.
+/// The maximum number of closed connections that a message lists.
 const MAX_LISTED_IN_MESSAGE: usize = 12;
 
 /// A peer port that a server could not connect to.
@@ -34,13 +35,14 @@ impl fmt::Display for ClosedPeerPort {
     }
 }
 
-/// Dials from each server to each peer for which `is_asked(from, to)` holds. A server that can't be asked reports nothing.
+/// Dials from each server to each peer that the predicate `(from, to)` selects, and returns the connections that fail.
+/// An unreachable server contributes nothing.
 pub async fn find_closed_ports(
     etcd_client: &EtcdClient<'_>,
     is_asked: impl Fn(&str, &str) -> bool,
 ) -> Vec<ClosedPeerPort> {
     let (connections, cluster, topology) = (etcd_client.connections, etcd_client.cluster, etcd_client.topology());
-    let dialled = cluster.servers.iter().map(|(source_server, server)| {
+    let dialed = cluster.servers.iter().map(|(source_server, server)| {
         let peers = cluster
             .servers
             .keys()
@@ -70,11 +72,11 @@ pub async fn find_closed_ports(
             closed.collect::<Vec<_>>()
         }
     });
-    join_all(dialled).await.into_iter().flatten().collect()
+    join_all(dialed).await.into_iter().flatten().collect()
 }
 
-/// The closed ports between a member that has restarted and these others, in both directions. The metrics can't tell: etcd counts a peer that has
-/// dialled it as connected, until its own dialling of that peer times out.
+/// The closed peer ports between a restarted member, `own`, and the `others`, in both directions. The metrics don't
+/// show these: etcd counts a peer that has dialed it as connected, until its own dialing of that peer times out.
 pub async fn find_closed_ports_of_member(
     etcd_client: &EtcdClient<'_>,
     own: &str,
@@ -86,7 +88,8 @@ pub async fn find_closed_ports_of_member(
     .await
 }
 
-/// The connections and their repair, as paragraphs at the end of a message; nothing if none is closed.
+/// Describes the closed connections and how to open them, as paragraphs for the end of a message. Empty if none is
+/// closed.
 pub fn describe_with_advice(all: &[ClosedPeerPort]) -> String {
     if all.is_empty() {
         return String::new();

@@ -18,7 +18,7 @@ use crate::etcd::api::{MemberApi, Status};
 /// How long a member may take to hash its database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// A server, with its member's API and status.
+/// A server's name, with its member's API and status.
 pub type RespondingMember = (String, MemberApi, Status);
 
 pub fn progress_from_status(status: &Status) -> MemberProgress {
@@ -39,7 +39,8 @@ fn compared_cluster(cluster: &str, kind: Distribution, voter_count: usize) -> Co
     }
 }
 
-/// A linearizable read shows every write that any member had applied before it. Also returns each voter's revision.
+/// Reads each voter's revision linearizably, which must show every write that any member had applied before. Returns a
+/// sample for each voter, which notes a revision that is too low, and the set of all revisions.
 async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<VoterDataSample>, BTreeSet<i64>) {
     let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
     let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUERY_TIMEOUT))).await;
@@ -69,13 +70,13 @@ async fn compare_hashes_once(subject: &ComparedCluster, voters: &[&RespondingMem
     };
     let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
     let (mut readings, read) = read_linearizable_revisions(voters).await;
-    // A quiet cluster may be compacted at its current revision. etcd answers for that number from a cache, and not at all after a restart.
-    // For revision 0 it reads its database.
+    // A quiet cluster may be compacted at its current revision. etcd returns the hash for that number from a cache, and
+    // not at all after a restart. For revision 0 it reads its database.
     let is_quiet = read.len() == 1;
     let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&read) }).await;
     let hashed: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current_revision).collect();
     if is_quiet && hashed.len() > 1 {
-        // A write came between the answers.
+        // A write came between the responses.
         hashes = hash_all(lowest(&read_linearizable_revisions(voters).await.1)).await;
     }
     for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
@@ -88,7 +89,8 @@ async fn compare_hashes_once(subject: &ComparedCluster, voters: &[&RespondingMem
     find_divergence(subject.clone(), &readings)
 }
 
-/// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
+/// Compares the voters' revisions and hashes. A difference counts only if a second reading shows one too, since a
+/// compaction may run during the first.
 async fn compare_hashes_and_confirm(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
     if voters.len() < 2 {
         return None;
@@ -119,23 +121,24 @@ pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Opt
     .await
 }
 
-/// The same for the voters among these answers. `servers` is the size of the cluster.
+/// Compares the revisions and hashes of the voters among these members. `servers` is the size of the cluster.
 pub async fn compare_responding_voters(
-    answers: &[RespondingMember],
+    responses: &[RespondingMember],
     cluster: &str,
     kind: Distribution,
     servers: usize,
 ) -> Option<DataDivergence> {
     compare_hashes_and_confirm(
         &compared_cluster(cluster, kind, servers),
-        &voters_with_same_leader(answers),
+        &voters_with_same_leader(responses),
     )
     .await
 }
 
-/// The parts of a split cluster have different leaders, and a warning of their own.
-fn voters_with_same_leader(answers: &[RespondingMember]) -> Vec<&RespondingMember> {
-    let mut voters: Vec<&RespondingMember> = answers
+/// The voters that report the same leader as the first one. The other part of a split cluster is left out, since it has
+/// its own warning.
+fn voters_with_same_leader(responses: &[RespondingMember]) -> Vec<&RespondingMember> {
+    let mut voters: Vec<&RespondingMember> = responses
         .iter()
         .filter(|(.., status)| is_voter_with_leader(status))
         .collect();
@@ -144,14 +147,15 @@ fn voters_with_same_leader(answers: &[RespondingMember]) -> Vec<&RespondingMembe
     voters
 }
 
-/// Compares revisions alone, and asks for nothing if these statuses have the same revision. `servers` is the size of the cluster.
+/// Compares only the voters' revisions, and makes no query if their statuses have the same revision. `servers` is the
+/// size of the cluster.
 pub async fn compare_revisions_only(
-    answers: &[RespondingMember],
+    responses: &[RespondingMember],
     cluster: &str,
     kind: Distribution,
     servers: usize,
 ) -> Option<DataDivergence> {
-    let voters = voters_with_same_leader(answers);
+    let voters = voters_with_same_leader(responses);
     let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
     if reported.len() < 2 {
         return None;
@@ -162,13 +166,14 @@ pub async fn compare_revisions_only(
     )
 }
 
-/// The same with new statuses of these servers.
+/// Queries the members on these servers for fresh statuses, and compares their revisions as [`compare_revisions_only`]
+/// does.
 pub async fn query_and_compare_revisions(
     etcd_client: &EtcdClient<'_>,
     servers: &[String],
     cluster: &str,
     kind: Distribution,
 ) -> Option<DataDivergence> {
-    let answers = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
-    compare_revisions_only(&answers, cluster, kind, servers.len()).await
+    let responses = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
+    compare_revisions_only(&responses, cluster, kind, servers.len()).await
 }

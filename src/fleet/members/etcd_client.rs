@@ -1,4 +1,4 @@
-//! Talking to the members of a cluster: through the tunnel to each one's loopback.
+//! The client for a cluster's members, which reaches each through an SSH tunnel to its server's loopback address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,28 +23,29 @@ use crate::fleet::servers::clock::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Output, Secret};
 
-/// How long a member may take from listening to serving before it is dialled again.
+/// How long a member may take from listening to serving before it is dialed again.
 const EARLY_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// From one dial to the next where nothing listens yet.
+/// The pause between connection attempts while the member does not listen yet.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdClientError {
     #[error(transparent)]
     SshConnection(#[from] ConnectionError),
-    /// It did not answer, or refused.
+    /// The member did not respond, or rejected the call.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// TLS failed, and the clock of its server explains that.
+    /// TLS failed, and the clock of the member's server is so far off that it explains the failure.
     #[error("{0}")]
     ClockSkew(SevereClockSkew),
-    /// There is no such server.
+    /// The cluster has no server of that name.
     #[error(transparent)]
     UnknownServer(#[from] ViewError),
 }
 
-/// A certificate that root borrows from a server. Normally it is `operator.crt`, whose user may do everything. If that has expired or is missing, it
-/// is the member's own, which works only without access control.
+/// A client certificate and its key, borrowed from a server. Normally it is `operator.crt`, whose user may do
+/// everything. If that has expired or is missing, it is the member's own, which works only without etcd's
+/// authentication.
 #[derive(Clone, Debug)]
 pub struct BorrowedCertificate {
     pub certificate: String,
@@ -52,9 +53,9 @@ pub struct BorrowedCertificate {
 }
 
 impl BorrowedCertificate {
-    /// Parses the output of a script with `lend.sh`.
+    /// Parses what a script with `lend.sh` reports, and chooses the certificate to use. `None` if the server has none.
     pub fn from_output(output: &Output) -> Option<Self> {
-        let lent = |whose: &str| {
+        let borrowed = |whose: &str| {
             let decoded = |what: &str| {
                 output
                     .multiline_value(&format!("lent-{whose}-{what}"))
@@ -65,9 +66,10 @@ impl BorrowedCertificate {
                 key: Secret::new(decoded("key")?),
             })
         };
-        let (root, member) = (lent("operator"), lent("server"));
+        let (root, member) = (borrowed("operator"), borrowed("server"));
         let now = clock::now();
-        let ended = |lent: &Self| parse(&lent.certificate).is_ok_and(|certificate| certificate.not_after <= now);
+        let ended =
+            |borrowed: &Self| parse(&borrowed.certificate).is_ok_and(|certificate| certificate.not_after <= now);
         match (root, member) {
             (Some(root), Some(member)) if ended(&root) => Some(member),
             (root, member) => root.or(member),
@@ -78,15 +80,16 @@ impl BorrowedCertificate {
 /// How the member list and the certificates identify the member of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MemberIdentity {
-    /// By the stable name that the provider gave it.
+    /// The member is identified by the stable name that the provider gave it.
     StableName,
-    /// By that name once it is adopted. Until then it has the addresses and the certificate of its previous setup.
+    /// The member is identified by its stable name once it is adopted. Until then it has the addresses and the
+    /// certificate of its previous setup.
     StableNameOnceAdopted,
-    /// By an address, for good.
+    /// The member is always identified by an address, as in k3s.
     Address,
 }
 
-/// The time for a question that takes several steps.
+/// The time limit of a query that takes several steps: a timeout for each step, or one deadline for all.
 #[derive(Clone, Copy)]
 enum QueryTimeLimit {
     PerStep(Duration),
@@ -112,7 +115,7 @@ pub struct EtcdClient<'a> {
     identity: MemberIdentity,
     /// The names of the servers by the peer URLs of their members.
     servers_by_peer_url: BTreeMap<String, String>,
-    /// The ID with which the member on each server has last answered.
+    /// The member ID with which each server's member last responded.
     last_member_ids: Mutex<BTreeMap<String, u64>>,
     member_list_in_doubt: AtomicBool,
 }
@@ -125,7 +128,7 @@ struct MemberConnections {
 }
 
 impl<'a> EtcdClient<'a> {
-    /// With this certificate; none without TLS.
+    /// Creates a client that presents the certificate in `tls`; `None` for a cluster without TLS.
     pub fn new(
         connections: &'a Connections,
         cluster: &'a ClusterModel,
@@ -156,17 +159,18 @@ impl<'a> EtcdClient<'a> {
         self.topology
     }
 
-    /// Notes whether a quorum answers, and most members still don't give the same member list.
+    /// Records whether a quorum responds, but no majority of the members reports the same member list.
     pub fn set_member_list_in_doubt(&self, in_doubt: bool) {
         self.member_list_in_doubt.store(in_doubt, Ordering::Relaxed);
     }
 
-    /// Whether that was so the last time. It is not the same as a lost quorum: nothing may start without a look at the list.
+    /// Whether, at the last survey, a quorum responded without a majority for one member list. Unlike after a lost
+    /// quorum, no member may then start before the list is checked.
     pub fn is_member_list_in_doubt(&self) -> bool {
         self.member_list_in_doubt.load(Ordering::Relaxed)
     }
 
-    /// For members whose peer URLs have the addresses of a translation, as in k3s.
+    /// Makes the client identify members by the translated addresses in their peer URLs, as k3s needs.
     #[must_use]
     pub fn with_address_translation(mut self, translation: &AddressTranslation) -> Self {
         self.identity = MemberIdentity::Address;
@@ -174,22 +178,22 @@ impl<'a> EtcdClient<'a> {
         self
     }
 
-    /// With the certificate that lies on a server for this. `None` if the cluster has TLS, and the server no certificate of its authority for
-    /// clients.
+    /// Creates a client that presents a certificate borrowed from a server. `None` if the cluster has TLS, and there is
+    /// no such certificate that its client CA signed.
     pub fn with_borrowed_certificate(
         connections: &'a Connections,
         cluster: &'a ClusterModel,
         topology: &'a Topology,
-        lent: Option<BorrowedCertificate>,
+        borrowed: Option<BorrowedCertificate>,
     ) -> Option<Self> {
         let tls = match &cluster.certificate_authorities {
             None => None,
-            Some(authorities) => {
-                let trusted = authorities.client.trusted_pem();
-                let good = |lent: &BorrowedCertificate| {
-                    Ca::has_signed_and_key_matches(trusted, &lent.certificate, lent.key.expose())
+            Some(cas) => {
+                let trusted = cas.client.trusted_pem();
+                let good = |borrowed: &BorrowedCertificate| {
+                    Ca::has_signed_and_key_matches(trusted, &borrowed.certificate, borrowed.key.expose())
                 };
-                let BorrowedCertificate { certificate, key } = lent.filter(good)?;
+                let BorrowedCertificate { certificate, key } = borrowed.filter(good)?;
                 Some(TlsMaterial {
                     ca_pem: trusted.to_owned(),
                     cert_pem: certificate,
@@ -200,28 +204,32 @@ impl<'a> EtcdClient<'a> {
         Some(Self::new(connections, cluster, topology, tls))
     }
 
-    /// A connection to the member on this server; the one that there is, if there is one.
+    /// A connection to the member on this server; an open one is reused.
     ///
     /// # Errors
-    /// If it does not answer within the time.
-    pub async fn member_api(&self, name: &str, within: Duration) -> Result<MemberApi, EtcdClientError> {
+    ///
+    /// If the member does not respond in time.
+    pub async fn member_api(&self, name: &str, time_limit: Duration) -> Result<MemberApi, EtcdClientError> {
         self.member_connections(name).previous_port_lookup.enable();
-        self.connect(name, within).boxed().await
+        self.connect(name, time_limit).boxed().await
     }
 
-    /// The status of the member on this server, and the connection for further questions. Connecting and asking may each take `within`.
+    /// Queries the status of the member on this server, and also returns the connection. The timeout applies to
+    /// connecting and to querying separately.
     ///
     /// # Errors
-    /// If it does not answer within the time.
-    pub async fn query_status(&self, name: &str, within: Duration) -> Result<(MemberApi, Status), EtcdClientError> {
-        self.query_status_with_limit(name, QueryTimeLimit::PerStep(within))
+    ///
+    /// If the member does not respond in time.
+    pub async fn query_status(&self, name: &str, time_limit: Duration) -> Result<(MemberApi, Status), EtcdClientError> {
+        self.query_status_with_limit(name, QueryTimeLimit::PerStep(time_limit))
             .await
     }
 
-    /// As [`Self::query_status`], with one deadline for both steps.
+    /// Queries a member's status like [`Self::query_status`], with one deadline for connecting and querying.
     ///
     /// # Errors
-    /// If it does not answer by then.
+    ///
+    /// If the member does not respond by then.
     pub async fn query_status_until(
         &self,
         name: &str,
@@ -231,35 +239,35 @@ impl<'a> EtcdClient<'a> {
             .await
     }
 
-    /// Asks the members on these servers at once, and leaves out those that don't answer.
-    pub async fn query_statuses(&self, servers: &[String], within: Duration) -> Vec<(String, MemberApi, Status)> {
-        let asked = servers.iter().map(|name| async move {
-            let (api, status) = self.query_status(name, within).await.ok()?;
+    /// Queries the statuses of the members on these servers at once, and leaves out those that don't respond.
+    pub async fn query_statuses(&self, servers: &[String], time_limit: Duration) -> Vec<(String, MemberApi, Status)> {
+        let queried = servers.iter().map(|name| async move {
+            let (api, status) = self.query_status(name, time_limit).await.ok()?;
             Some((name.clone(), api, status))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(queried).await.into_iter().flatten().collect()
     }
 
     async fn query_status_with_limit(
         &self,
         name: &str,
-        patience: QueryTimeLimit,
+        time_limit: QueryTimeLimit,
     ) -> Result<(MemberApi, Status), EtcdClientError> {
-        let asked = async {
-            let api = self.member_api(name, patience.remaining()).await?;
-            let status = api.status(patience.remaining()).await?;
+        let queried = async {
+            let api = self.member_api(name, time_limit.remaining()).await?;
+            let status = api.status(time_limit.remaining()).await?;
             self.last_member_ids
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(name.to_owned(), status.member_id);
             Ok((api, status))
         };
-        match asked.await {
+        match queried.await {
             Err(error @ EtcdClientError::Api(ApiError::Tls { .. })) => {
-                let far_off = timeout(patience.remaining(), self.detect_clock_skew(name).boxed()).await;
-                Err(far_off.ok().flatten().map_or(error, EtcdClientError::ClockSkew))
+                let clock_skew = timeout(time_limit.remaining(), self.detect_clock_skew(name).boxed()).await;
+                Err(clock_skew.ok().flatten().map_or(error, EtcdClientError::ClockSkew))
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -271,23 +279,23 @@ impl<'a> EtcdClient<'a> {
         SevereClockSkew::detect(&host, name).await
     }
 
-    async fn connect(&self, name: &str, within: Duration) -> Result<MemberApi, EtcdClientError> {
+    async fn connect(&self, name: &str, time_limit: Duration) -> Result<MemberApi, EtcdClientError> {
         let late = |_| ApiError::Timeout {
             member: name.to_owned(),
             call: "connect".to_owned(),
-            waited: within,
+            waited: time_limit,
         };
         let began = Instant::now();
         let open_apis = self.member_connections(name);
-        let mut cached = timeout(within, open_apis.api.lock()).await.map_err(late)?;
+        let mut cached = timeout(time_limit, open_apis.api.lock()).await.map_err(late)?;
         if let Some(api) = &*cached {
             return Ok(api.clone());
         }
-        let within = within.saturating_sub(began.elapsed());
+        let time_limit = time_limit.saturating_sub(began.elapsed());
         let (host, target) = self
-            .host_and_api_target(name, within, open_apis.previous_port_lookup.clone())
+            .host_and_api_target(name, time_limit, open_apis.previous_port_lookup.clone())
             .await?;
-        let api = MemberApi::connect(&host, &target, within).await?;
+        let api = MemberApi::connect(&host, &target, time_limit).await?;
         *cached = Some(api.clone());
         Ok(api)
     }
@@ -307,8 +315,8 @@ impl<'a> EtcdClient<'a> {
         Arc::clone(open.entry(name.to_owned()).or_insert_with(fresh))
     }
 
-    /// Connects to a member as soon as its client port is open, and retries until cancelled. The handshake ends when the member serves, and the first
-    /// question is answered a round trip later.
+    /// Connects to a member as soon as its client port is open, and retries until canceled. The handshake ends when the
+    /// member serves, so the first query takes only one more round trip. `api` selects gRPC, and else the HTTP pages.
     pub async fn connect_early(&self, name: &str, api: bool) {
         loop {
             let connected = async {
@@ -330,25 +338,26 @@ impl<'a> EtcdClient<'a> {
         }
     }
 
-    /// The server of this name.
+    /// The SSH connection to the server with this name.
     ///
     /// # Errors
-    /// If it is not reached within the time.
-    pub async fn connect_to_server(&self, name: &str, within: Duration) -> Result<Host, EtcdClientError> {
+    ///
+    /// If the server is not reached in time.
+    pub async fn connect_to_server(&self, name: &str, time_limit: Duration) -> Result<Host, EtcdClientError> {
         Ok(self
             .connections
-            .connect(self.cluster.server(name)?, within, false)
+            .connect(self.cluster.server(name)?, time_limit, false)
             .await?)
     }
 
     pub(super) async fn host_and_api_target(
         &self,
         name: &str,
-        within: Duration,
+        time_limit: Duration,
         elsewhere: PreviousPortLookup,
     ) -> Result<(Host, ApiTarget), EtcdClientError> {
         let (server, place) = self.topology.find_server(name)?;
-        let host = self.connect_to_server(name, within).await?;
+        let host = self.connect_to_server(name, time_limit).await?;
         let target = ApiTarget {
             address: place.loopback_address(),
             port: place.client_port,
@@ -367,40 +376,43 @@ impl<'a> EtcdClient<'a> {
         &self,
         open_apis: &'c MemberConnections,
         name: &str,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<&'c HttpPageClient, EtcdClientError> {
         let making = async {
             let (host, target) = self
-                .host_and_api_target(name, within, open_apis.previous_port_lookup.clone())
+                .host_and_api_target(name, time_limit, open_apis.previous_port_lookup.clone())
                 .await?;
             Ok(HttpPageClient::new(&host, &target)?)
         };
         open_apis.pages.get_or_try_init(|| making).await
     }
 
-    /// The metrics of the member on this server. They use a separate connection, which answers even if the API does not.
+    /// The metrics of the member on this server. They use a separate connection, which responds even if the API does
+    /// not.
     ///
     /// # Errors
-    /// If it does not answer within the time.
-    pub async fn metrics(&self, name: &str, within: Duration) -> Result<Metrics, EtcdClientError> {
+    ///
+    /// If the member does not respond in time.
+    pub async fn metrics(&self, name: &str, time_limit: Duration) -> Result<Metrics, EtcdClientError> {
         let began = Instant::now();
         let open_apis = self.member_connections(name);
         open_apis.previous_port_lookup.enable();
-        let pages = self.http_page_client(&open_apis, name, within).await?;
-        let left = within.saturating_sub(began.elapsed());
+        let pages = self.http_page_client(&open_apis, name, time_limit).await?;
+        let left = time_limit.saturating_sub(began.elapsed());
         Ok(Metrics::parse(&pages.get("/metrics", left).await?))
     }
 
-    /// The metrics of each of these members that answers in time.
-    pub async fn metrics_by_server(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
-        let asked = members
+    /// The metrics of each of these members that responds in time.
+    pub async fn metrics_by_server(&self, members: &[String], time_limit: Duration) -> BTreeMap<String, Metrics> {
+        let queried = members
             .iter()
-            .map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });
-        join_all(asked).await.into_iter().flatten().collect()
+            .map(|name| async move { Some((name.clone(), self.metrics(name, time_limit).await.ok()?)) });
+        join_all(queried).await.into_iter().flatten().collect()
     }
 
-    /// The names of the servers by the IDs of their members. A member that was made or started by other means may be listed at a peer URL that names
-    /// no server. It is known by where it answers, or else by its name.
+    /// Maps member IDs to the names of their servers. A member that was created or started outside the provider may be
+    /// listed at a peer URL that names no server. It is then matched by the server on which it responded, or else by
+    /// its name.
     pub fn servers_by_member_id(&self, members: &[Member]) -> BTreeMap<u64, String> {
         let mut names = match_members_by_peer_url(&self.servers_by_peer_url, members);
         let known = self.last_member_ids.lock().unwrap_or_else(PoisonError::into_inner);
@@ -423,7 +435,7 @@ impl<'a> EtcdClient<'a> {
     }
 }
 
-/// The names of the servers by the IDs of their members.
+/// Maps member IDs to the names of their servers, by the members' peer URLs.
 pub fn servers_by_member_id(topology: &Topology, members: &[Member]) -> BTreeMap<u64, String> {
     match_members_by_peer_url(&servers_by_peer_url(topology), members)
 }
@@ -437,7 +449,7 @@ fn servers_by_peer_url(topology: &Topology) -> BTreeMap<String, String> {
 fn match_members_by_peer_url(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, String> {
     let names = members.iter().filter_map(|member| {
         let exact = member.peer_urls.iter().find_map(|url| urls.get(url));
-        // A member whose port changes has its previous one in the list for a while. Its name is its own all the same.
+        // A member whose port changes has its previous one in the list for a while. Its host name still identifies it.
         let by_name = || {
             let mut hosts = member.peer_urls.iter().filter_map(|url| dns_name_of_url(url));
             hosts.find_map(|host| {
@@ -451,7 +463,7 @@ fn match_members_by_peer_url(urls: &BTreeMap<String, String>, members: &[Member]
     names.collect()
 }
 
-/// The host of a URL, if that is a name.
+/// The host of a URL, unless that is an IP address.
 fn dns_name_of_url(url: &str) -> Option<&str> {
     let host = url.split_once("://")?.1.rsplit_once(':')?.0;
     (host.parse::<IpAddr>().is_err() && !host.starts_with('[')).then_some(host)
@@ -474,12 +486,12 @@ mod tests {
             let began = clock::now() - Duration::days(days);
             let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
             let root = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(Duration::days(120));
-            let answers = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(whose, request)| {
+            let responses = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(whose, request)| {
                 let pem = ca.issue(&request, began).unwrap().cert_pem;
                 let pem = STANDARD.encode(pem);
                 format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
             });
-            let output = Output::new(&answers.concat(), String::new(), 0, "mark-");
+            let output = Output::new(&responses.concat(), String::new(), 0, "mark-");
             parse(&BorrowedCertificate::from_output(&output).unwrap().certificate)
                 .unwrap()
                 .common_name

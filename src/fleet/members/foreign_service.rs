@@ -1,4 +1,5 @@
-//! Observes a member that another service runs: its options, and the place of its data. Changes nothing.
+//! Observes a member that a service from outside this provider runs: its options, and the location of its data. Changes
+//! nothing.
 
 mod data_dir;
 mod etc_dir;
@@ -29,58 +30,58 @@ const OBSERVE_SERVICE_SCRIPT: Fragment = Fragment::commands(
     ],
 );
 
-/// The observed state of such a member.
+/// The observed state of a service, not installed by this provider, whose member is to be adopted.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedForeignService {
-    /// The token that this provider has left there.
+    /// The cluster token that this provider has written on the server, if any.
     pub cluster_token: Option<String>,
-    /// Whether there is a service of that name.
+    /// Whether systemd knows a service of that name.
     pub service_exists: bool,
     pub process_id: Option<String>,
     pub executable: Option<String>,
-    /// The version that this says it is; empty where it is no etcd.
+    /// The version that the executable reports; empty if it is not etcd.
     pub version: String,
-    /// Its arguments, environment and configuration file.
+    /// The process's arguments, environment and configuration file.
     pub invocation: ProcessInvocation,
     pub data_dir: ForeignDataDir,
-    /// The service's own name, which differs for an alias.
+    /// The service's real unit name, which differs from the configured one if that is an alias.
     pub canonical_unit_name: Option<String>,
-    /// Whether the hand-over has begun, and has not ended.
+    /// Whether the adoption has begun, and has not ended.
     pub adoption_in_progress: bool,
-    /// The data directory of a hand-over that has begun or ended.
+    /// The data directory that an adoption, begun or finished, has chosen.
     pub chosen_data_dir: Option<String>,
-    /// Whether a package of the system has etcd.
+    /// Whether a system package of etcd is installed.
     pub has_etcd_package: bool,
     pub etc_dir_permissions: Option<EtcDirPermissions>,
     /// The settings of the service that do more than run etcd, such as `ExecStopPost`.
     pub extra_unit_settings: Vec<String>,
-    /// The provider's folder for the cluster, if the service uses files in it.
+    /// The provider's configuration directory for the cluster, if the foreign service uses files in it.
     conflicting_config_dir: Option<String>,
-    /// Units that are active, and would be stopped with the service or start it again.
+    /// Active units that would be stopped with the service, or would start it again.
     pub coupled_units: Vec<String>,
-    /// Whether the service of this provider's runs it.
+    /// Whether this provider's own service already runs the member.
     pub runs_under_provider_unit: bool,
 }
 
-/// Looks at what runs under `service`, or under the service that this provider would run it by. `wanted` is a directory that the data may be asked to
-/// move to.
+/// Observes the member that runs under `service`, or else under this provider's own service. The last argument is a
+/// directory that the user may want the data to move to.
 ///
 /// # Errors
+///
 /// If the script can't run.
 pub async fn observe_foreign_service(
     host: &Host,
     cluster: &str,
     service: &str,
-    wanted: Option<&str>,
+    desired: Option<&str>,
 ) -> Result<ObservedForeignService, RunError> {
     let script = Script::new("looking at the member's previous service")
         .set("cluster", cluster)
         .set("former", service)
         .include(OBSERVE_SERVICE_SCRIPT);
     let mut sight = parse_observation(&host.run_checked(&script).await?);
-    let folder = format!("/etc/etcd/{cluster}/");
-    sight.conflicting_config_dir =
-        (sight.chosen_data_dir.is_none() && sight.invocation.mentions(&folder)).then_some(folder);
+    let dir = format!("/etc/etcd/{cluster}/");
+    sight.conflicting_config_dir = (sight.chosen_data_dir.is_none() && sight.invocation.mentions(&dir)).then_some(dir);
     let (Ok(options), Some(_)) = (sight.invocation.effective_options(), &sight.executable) else {
         return Ok(sight);
     };
@@ -93,7 +94,7 @@ pub async fn observe_foreign_service(
         .set("cluster", cluster)
         .set("former", service)
         .set("data", data)
-        .set("wanted", wanted.unwrap_or_default().trim_end_matches('/'))
+        .set("wanted", desired.unwrap_or_default().trim_end_matches('/'))
         .include(data_dir::OBSERVE_DATA_DIR_SCRIPT);
     sight.data_dir = ForeignDataDir::from_output(&host.run_checked(&script).await?);
     Ok(sight)
@@ -130,9 +131,9 @@ fn parse_observation(output: &Output) -> ObservedForeignService {
 /// Why a member can't be adopted.
 #[derive(Debug)]
 pub struct NotAdoptable {
-    /// All reasons, as part of a sentence.
+    /// All reasons why the member can't be adopted, as part of a sentence.
     pub reasons: String,
-    /// The code of the first [`AdoptionBlocker`], if its options are the reason.
+    /// The code of the first [`AdoptionBlocker`], if the member's options are the reason.
     pub code: Option<&'static str>,
 }
 
@@ -141,31 +142,33 @@ impl NotAdoptable {
         Self { reasons, code: None }
     }
 
-    fn from_blockers(obstacles: Vec<AdoptionBlocker>) -> Self {
-        let all: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+    fn from_blockers(blockers: Vec<AdoptionBlocker>) -> Self {
+        let all: Vec<String> = blockers.iter().map(ToString::to_string).collect();
         Self {
             reasons: all.join("; "),
-            code: obstacles.first().map(Into::into),
+            code: blockers.first().map(Into::into),
         }
     }
 }
 
 impl ObservedForeignService {
-    /// Whether the server may have data of the member that is in none of the provider's directories yet.
+    /// Whether the server may have data of the member that is not yet in any of the provider's directories.
     #[must_use]
     pub fn awaits_adoption(&self, was_adopted: bool) -> bool {
         (self.data_dir.path.is_some() && !was_adopted) || self.is_adoption_unfinished(was_adopted)
     }
 
-    /// Whether the hand-over is still to begin or to end. If the server `was_adopted` once, the old service on it came with an image.
+    /// Whether the adoption has yet to begin or to end. If the server `was_adopted` once, an old service on it came
+    /// with a machine image and does not count.
     #[must_use]
     pub fn is_adoption_unfinished(&self, was_adopted: bool) -> bool {
         self.adoption_in_progress || (self.service_exists && self.cluster_token.is_none() && !was_adopted)
     }
 
-    /// The member, if it can be adopted.
+    /// The member's settings and etcd version, if it can be adopted.
     ///
     /// # Errors
+    ///
     /// [`NotAdoptable`].
     pub fn adoptable_member(
         &self,
@@ -206,33 +209,33 @@ impl ObservedForeignService {
         let mut foreign_member =
             ForeignMember::from_options(&options, &version).map_err(NotAdoptable::from_blockers)?;
         foreign_member.dropped_options.extend(ignored);
-        let mut obstacles = listen_url_mismatches(&foreign_member, server);
+        let mut blockers = listen_url_mismatches(&foreign_member, server);
         if !self.runs_under_provider_unit && !self.coupled_units.is_empty() {
-            obstacles.push(format!(
+            blockers.push(format!(
                 "{service} can't be stopped alone: systemd would stop {} with it, or start the service again. See RequiredBy, BoundBy, ConsistsOf and \
                  TriggeredBy in `{}`. Remove these dependencies first, for example with Wants in place of Requires",
                 self.coupled_units.join(", "),
                 manual_commands::show_properties(service)
             ));
         }
-        obstacles.extend(self.conflicting_config_dir.iter().map(|folder| {
+        blockers.extend(self.conflicting_config_dir.iter().map(|dir| {
             format!(
-                "{service} uses files in {folder}, which the provider would overwrite and later delete. Give the cluster a different name in \
+                "{service} uses files in {dir}, which the provider would overwrite and later delete. Give the cluster a different name in \
                  Terraform, both in the import and in the etcd_cluster. The running etcd needs no change"
             )
         }));
-        if obstacles.is_empty() {
+        if blockers.is_empty() {
             Ok((foreign_member, version))
         } else {
-            Err(NotAdoptable::with_reason(obstacles.join("; ")))
+            Err(NotAdoptable::with_reason(blockers.join("; ")))
         }
     }
 }
 
-/// Where it listens that the provider would not look for it, or have it listen.
+/// A message for each way in which the member's listen URLs don't match the server's configured ports and addresses.
 fn listen_url_mismatches(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String> {
     let addresses: Vec<IpAddr> = server.private_address.parse().into_iter().collect();
-    let mut obstacles = Vec::new();
+    let mut blockers = Vec::new();
     for (what, urls, port, attribute) in [
         (
             "peers",
@@ -249,7 +252,7 @@ fn listen_url_mismatches(foreign_member: &ForeignMember, server: &ServerModel) -
     ] {
         let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
         if !urls.iter().any(|url| url.port == port) {
-            obstacles.push(format!(
+            blockers.push(format!(
                 "the member listens for {what} on port {}, but the server's {attribute} is {port}. Set {attribute} to the port that the member uses",
                 ports.join(", ")
             ));
@@ -257,14 +260,14 @@ fn listen_url_mismatches(foreign_member: &ForeignMember, server: &ServerModel) -
             .iter()
             .any(|url| url.port == port && url.is_reachable_at(&addresses))
         {
-            obstacles.push(format!(
+            blockers.push(format!(
                 "the member listens for {what} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
                  member through the server's SSH connection. Have the member listen on one of these addresses too",
                 server.private_address
             ));
         }
     }
-    obstacles
+    blockers
 }
 
 #[cfg(test)]
@@ -353,14 +356,14 @@ mod tests {
             private_address: "10.0.0.12".into(),
             ..server()
         };
-        let said = refusal_reasons(&adoptable_observation(), &elsewhere);
+        let reported = refusal_reasons(&adoptable_observation(), &elsewhere);
         assert!(
-            said.contains("for clients on port 2379, but the server's client_port is 4001"),
-            "{said}"
+            reported.contains("for clients on port 2379, but the server's client_port is 4001"),
+            "{reported}"
         );
         assert!(
-            said.contains("for peers neither on the server's private_address 10.0.0.12"),
-            "{said}"
+            reported.contains("for peers neither on the server's private_address 10.0.0.12"),
+            "{reported}"
         );
     }
 

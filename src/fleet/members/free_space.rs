@@ -1,11 +1,11 @@
-//! The free space beside a member's database.
+//! Measures the free disk space for a member's database.
 
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Fragment, Host, Script};
 
 const MEASURE_FREE_SPACE_SCRIPT: Fragment = Fragment::commands(include_str!("room.sh"), &[READ_CONFIG_FUNCTIONS]);
 
-/// In bytes. `None` if the server does not tell it.
+/// The free space in bytes on the file system of the member's data directory. `None` if the server does not report it.
 pub async fn free_bytes(host: &Host, cluster: &str) -> Option<u64> {
     let script = Script::new("measuring the free space")
         .set("cluster", cluster)

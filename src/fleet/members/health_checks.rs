@@ -1,5 +1,5 @@
-//! The warnings about a cluster in every plan: no quorum, stalled writes, alarms, a process that keeps exiting. The same for etcd as a service of its
-//! own and for the etcd in k3s.
+//! The health checks of a cluster in every plan, for etcd and k3s alike. They warn of no quorum, stalled writes,
+//! alarms, and a process that keeps exiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,9 +33,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct ClusterHealthChecks<'a> {
     pub connections: &'a Connections,
-    /// The cluster, as the etcd client sees it.
+    /// The cluster's model, in the form that the etcd client uses.
     pub cluster: &'a ClusterModel,
-    /// Its name, as its user wrote it.
+    /// The cluster's name as the user wrote it, for messages.
     pub configured_name: &'a str,
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
@@ -57,12 +57,12 @@ impl ClusterHealthChecks<'_> {
         }
     }
 
-    /// A warning if the cluster has no quorum.
+    /// Observes the members, and returns a warning if the cluster has no quorum.
     pub async fn check_quorum(&self) -> Option<Diagnostic> {
         self.no_quorum_warning(&self.observe_member_states().await).await
     }
 
-    /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
+    /// A warning if these member states prove that the cluster has no quorum. Given once for each cluster and run.
     pub async fn no_quorum_warning(&self, standing: &MemberStates) -> Option<Diagnostic> {
         if standing.has_quorum() != Some(false) || !self.is_first_report("quorum") {
             return None;
@@ -97,7 +97,7 @@ impl ClusterHealthChecks<'_> {
         )
     }
 
-    /// Of a member to which no peer has a connection: a warning if its peer port is closed to them.
+    /// For a member to which no peer has a connection, a warning if the peers can't reach its peer port.
     pub async fn closed_peer_port_warning(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
         let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
         let closed_ports =
@@ -105,7 +105,7 @@ impl ClusterHealthChecks<'_> {
         (!closed_ports.is_empty()).then(|| MemberWarning::PeerPortClosed { server, closed_ports }.into())
     }
 
-    /// A paragraph for each server that the others reach by a DNS name.
+    /// A paragraph of advice for each server that the others reach by a DNS name.
     fn dns_name_advice(&self) -> String {
         let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
             Ok(Address::Name(name)) => Some(format!(
@@ -118,11 +118,11 @@ impl ClusterHealthChecks<'_> {
         named.collect()
     }
 
-    /// Of a member that answers: whether it knows no leader, or an alarm.
+    /// The warnings that follow from a responding member's status: no leader, differing data, or alarms.
     pub async fn warnings_for_status(&self, server: &str, api: &MemberApi, status: &Status) -> Diagnostics {
         if !status.has_leader() {
             let standing = self.observe_member_states().await;
-            // The second look leaves out a member that was only met during an election.
+            // The second observation leaves out a member that lacked a leader only during an election.
             if standing.has_quorum() != Some(false) && standing.down_members.iter().any(|one| one.server == server) {
                 return Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into();
             }
@@ -135,7 +135,8 @@ impl ClusterHealthChecks<'_> {
         found
     }
 
-    /// A warning if reads pass and writes do not. `status` and `members` are the answers of the member that `probing` goes through.
+    /// A warning if reads succeed and writes stall. `status` and `members` come from the member that the write probe
+    /// goes through.
     pub async fn stalled_writes_warning(
         &self,
         probing: Option<BackgroundWriteProbe>,
@@ -174,7 +175,8 @@ impl ClusterHealthChecks<'_> {
         )
     }
 
-    /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
+    /// A warning if this member and one that was refreshed earlier have different revisions for the same log. Given
+    /// once for each cluster and run.
     async fn diverging_data_warning(&self, server: &str, status: &Status) -> Option<Diagnostic> {
         let session = self.connections.session(self.cluster.token());
         let positions = session
@@ -201,7 +203,8 @@ impl ClusterHealthChecks<'_> {
         })
     }
 
-    /// A warning if voters or learners are in no `servers`. Once for a cluster and run.
+    /// A warning if the member list has voters or learners that belong to none of the cluster's `servers`. Given once
+    /// for each cluster and run.
     pub fn unknown_members_warning(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self
             .connections
@@ -223,7 +226,7 @@ impl ClusterHealthChecks<'_> {
                 .into()
             });
         }
-        let is_stranger = |one: &&Member| {
+        let is_unknown_member = |one: &&Member| {
             // k3s appends characters of its own to the name of a member.
             let names = [
                 Some(one.name.as_str()),
@@ -246,12 +249,14 @@ impl ClusterHealthChecks<'_> {
         };
         let voters: Vec<&str> = members
             .iter()
-            .filter(|one| !one.is_learner && is_stranger(one))
+            .filter(|one| !one.is_learner && is_unknown_member(one))
             .map(|one| one.name.as_str())
             .collect();
-        if let (Some(learner), [], Distribution::Etcd) =
-            (members.iter().find(is_stranger), voters.as_slice(), self.distribution)
-        {
+        if let (Some(learner), [], Distribution::Etcd) = (
+            members.iter().find(is_unknown_member),
+            voters.as_slice(),
+            self.distribution,
+        ) {
             return self.is_first_report("unknown learner").then(|| {
                 MemberWarning::UnknownLearner {
                     cluster_name: self.configured_name,
@@ -269,8 +274,9 @@ impl ClusterHealthChecks<'_> {
         })
     }
 
-    /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
-    /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
+    /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Given
+    /// once for each cluster and run. Only the servers that `members` lacks are queried, so a healthy cluster costs
+    /// nothing.
     pub async fn split_brain_warning(&self, api: &MemberApi, members: &[Member]) -> Option<Diagnostic> {
         if members.is_empty() {
             return None;
@@ -281,11 +287,11 @@ impl ClusterHealthChecks<'_> {
             .servers
             .keys()
             .filter(|cluster_name| !first_group.contains(*cluster_name));
-        let asked = unlisted.map(|cluster_name| async move {
-            let answer = self.etcd_client.query_status(cluster_name, QUERY_TIMEOUT).await.ok();
-            let (other, status) = answer.filter(|(_, status)| status.has_leader())?;
+        let queried = unlisted.map(|cluster_name| async move {
+            let response = self.etcd_client.query_status(cluster_name, QUERY_TIMEOUT).await.ok();
+            let (other, status) = response.filter(|(_, status)| status.has_leader())?;
             other.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
-            // Asked again: the other one may have joined a moment ago.
+            // Queried again: the other member may have joined a moment ago.
             api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
             members
@@ -293,7 +299,7 @@ impl ClusterHealthChecks<'_> {
                 .all(|one| one.id != status.leader_id)
                 .then_some(cluster_name.as_str())
         });
-        let second_group: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+        let second_group: Vec<&str> = join_all(queried).await.into_iter().flatten().collect();
         if second_group.is_empty() || !self.is_first_report("split") {
             return None;
         }
@@ -309,7 +315,7 @@ impl ClusterHealthChecks<'_> {
         )
     }
 
-    /// A warning for the alarms that are raised. Once for a cluster and run.
+    /// A warning that lists the raised alarms, if there are any. Given once for each cluster and run.
     async fn alarms_warning(&self, api: &MemberApi) -> Option<Diagnostic> {
         let (alarms, members) = tokio::join!(api.alarms(QUERY_TIMEOUT), api.members(QUERY_TIMEOUT));
         let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
@@ -330,7 +336,7 @@ impl ClusterHealthChecks<'_> {
         )
     }
 
-    /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
+    /// A warning if certificates of the member on this server have expired. Given once for each cluster and run.
     pub fn expired_certificates_warning(
         &self,
         server: &str,
@@ -351,7 +357,8 @@ impl ClusterHealthChecks<'_> {
         )
     }
 
-    /// Of a server whose process ends again and again.
+    /// The warning for a server whose process keeps exiting, with its last log lines, and advice if they show damaged
+    /// data.
     pub async fn crash_loop_warning(&self, host: &Host, server: &str) -> Diagnostic {
         let found = observe_service::read_start_log(host, &self.unit_name).await;
         let advice = match found.damage {
@@ -368,7 +375,7 @@ impl ClusterHealthChecks<'_> {
         .into()
     }
 
-    /// How to repair the data of the member on this server, and whether that is safe now.
+    /// Advice on how to repair the data of the member on this server, and on whether that is safe at present.
     pub async fn data_repair_advice(&self, server: &str, damage: &DataDamage) -> String {
         let remedy = Remedy::ReplaceMember {
             resource_type: self.distribution.member_resource_type(),

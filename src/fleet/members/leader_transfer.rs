@@ -1,4 +1,4 @@
-//! The leader hands its leadership over before it is restarted or leaves.
+//! Transfers the leadership away from a member before it is restarted or removed.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use crate::core::membership::leadership::LeaderCandidate;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Moves the leadership from this member, if it leads, to the best of the healthy voters.
+/// If the surveyed member is the leader, moves the leadership to the best of the other healthy voters.
 ///
 /// # Errors
-/// If the leader does not answer, or refuses.
+///
+/// If the leader does not respond, or refuses.
 pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<(), EtcdClientError> {
     if !survey.member_list.own_member_is_leader() {
         return Ok(());

@@ -12,29 +12,30 @@ use tokio::time::Instant;
 pub type UnconfirmedListChange = UnconfirmedChange<ApiError>;
 
 impl UnconfirmedListChange {
-    /// Why a member that was to leave is in the list still, and what to do.
+    /// The message that explains why a member that was to be removed is still listed, and what to do.
     pub fn removal_error_message(&self) -> String {
-        let seen = match self {
+        let observed = match self {
             Self::Interrupted => return Interrupted.to_string(),
             Self::TimedOut(Some(error)) => format!("The cluster did not remove the member: {error}."),
             Self::TimedOut(None) => "The member is still in the member list.".to_owned(),
         };
         format!(
-            "{seen} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
+            "{observed} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
         )
     }
 }
 
-/// Whether most of these voters have such a member list. A compromised one could claim it alone.
+/// Whether the member lists of a majority of these voters satisfy `done`. One voter is not enough, since a compromised
+/// one could claim it.
 async fn majority_shows_change(voters: &[MemberApi], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
-    let answers = voters.iter().map(|api| async {
+    let responses = voters.iter().map(|api| async {
         api.confirm_quorum(QUERY_TIMEOUT).await?;
         api.members(QUERY_TIMEOUT).await
     });
-    let mut answers: FuturesUnordered<_> = answers.collect();
+    let mut responses: FuturesUnordered<_> = responses.collect();
     let (mut with, mut without, mut last) = (0, 0, None);
-    while let Some(answer) = answers.next().await {
-        match answer {
+    while let Some(response) = responses.next().await {
+        match response {
             Ok(members) if done(&members) => with += 1,
             Ok(_) => without += 1,
             Err(error) => last = Some(error),
@@ -49,7 +50,7 @@ async fn majority_shows_change(voters: &[MemberApi], done: &impl Fn(&[Member]) -
     }
 }
 
-/// Asks for a change until most `voters` have a member list in which it is `done`.
+/// Repeats a request to change the member list until the lists of a majority of `voters` satisfy `done`.
 pub(crate) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
     connections: &Connections,
     deadline: Instant,

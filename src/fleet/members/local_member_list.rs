@@ -1,4 +1,4 @@
-//! What each member says of the membership while no leader can confirm it.
+//! Queries each member for its own member list, while no leader can confirm one.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,16 @@ const LIST_VIA_PEER_PORT_SCRIPT: Fragment = Fragment::commands(include_str!("own
 
 pub(crate) struct LocalMemberList {
     pub report: MembershipReport,
-    /// Of the voters in its list.
+    /// The peer port of each voter in the member's list, by server.
     pub voter_peer_ports: BTreeMap<String, u16>,
 }
 
-/// `answers` are those of the members that serve clients.
+/// Queries the member on `server` for its own member list. The last argument has the members that serve clients; any
+/// other is queried at its peer port. `None` if it gives no list.
 pub(crate) async fn query_local_member_list(
     etcd_client: &EtcdClient<'_>,
     server: &str,
-    answers: &[(String, MemberApi, Status)],
+    responses: &[(String, MemberApi, Status)],
 ) -> Option<LocalMemberList> {
     let without_list = |report| {
         Some(LocalMemberList {
@@ -31,7 +32,7 @@ pub(crate) async fn query_local_member_list(
             voter_peer_ports: BTreeMap::new(),
         })
     };
-    let members = match answers.iter().find(|(name, ..)| name == server) {
+    let members = match responses.iter().find(|(name, ..)| name == server) {
         Some((.., status)) if status.is_learner => return without_list(MembershipReport::IsLearner),
         Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
         None => query_members_at_peer_port(etcd_client, server).await?,
@@ -61,7 +62,8 @@ pub(crate) async fn query_local_member_list(
     })
 }
 
-/// A member that has had no leader since its start serves no client, but it answers its peers.
+/// Fetches a member's list from its peer port. A member that has had no leader since its start serves no clients, but
+/// it responds to its peers.
 async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<Member>> {
     #[derive(Default, Deserialize)]
     #[serde(default, rename_all = "camelCase")]

@@ -1,4 +1,5 @@
-//! Performs the steps of leaving that are the same for etcd and k3s. [`crate::core::reconcile::leave`] says which and when.
+//! Performs the steps of a member's removal that are the same for etcd and k3s. [`crate::core::reconcile::leave`]
+//! decides which, and when.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -40,50 +41,51 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The member that leaves, as its state has it.
+/// The member that is being removed, as its Terraform state describes it.
 pub(crate) struct LeavingMember<'a> {
     pub distribution: Distribution,
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
-    /// The cluster's name in the configuration. For k3s, `cluster` has another one.
+    /// The cluster's name in the configuration. For k3s, `cluster` has a different one.
     pub configured_cluster_name: &'a str,
     pub topology: &'a Topology,
     pub server: &'a str,
-    /// etcd's ID of it, if the member list may not have its name.
+    /// etcd's ID of the member, for when the member list may not have its name.
     pub member_id: Option<u64>,
-    /// Its key in this process.
+    /// The member's key in this process's record of the newest Terraform objects.
     pub resource_key: String,
     pub unit_name: String,
-    /// False for a k3s with a datastore: it is in no member list.
+    /// Whether the server runs an etcd member. False for a k3s with an external datastore, which is in no member list.
     pub has_etcd: bool,
 }
 
-/// The observed state of another server of the cluster.
+/// Whether another server of the cluster still has a member, as observed during a delete.
 pub(crate) struct OtherServerUsage {
-    /// Whether the server holds a member that an object has.
+    /// Whether the server has a member that a Terraform object owns.
     pub has_owned_member: bool,
     pub has_stopped_member: bool,
 }
 
-/// The steps that differ between etcd and k3s. A default does nothing.
+/// The steps of a member's removal that differ between etcd and k3s. The default methods do nothing.
 #[async_trait]
 pub(crate) trait RemovalSteps: Sync {
     fn leaving_member(&self) -> LeavingMember<'_>;
-    /// Borrows a certificate for the members. `host` is the member's own server, if it was reached.
+    /// Creates a client for the members, with a borrowed certificate. `host` is the leaving member's own server, if it
+    /// was reached.
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
     async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError>;
-    /// Runs before any change.
+    /// Checks, before any change, that the member's files can be removed from its server.
     async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError>;
     async fn disconnect_member(&self, survey: &Survey);
     async fn before_removal(&self, _host: &Host) {}
-    /// Runs while the member list does not show the removal.
+    /// Closes silent connections between members. Runs while the member list does not yet show the removal.
     async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
     async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
-    /// Runs also if the server was not reached, or if its script failed.
+    /// The last step of a removal. It also runs if the server was not reached, or if its script failed.
     async fn after_leaving(&self, _how: &LeaveDecision) {}
 }
 
-/// A delete that Terraform asks for.
+/// Terraform's request to delete a member.
 pub(crate) struct DeleteRequest {
     pub reason: DeleteReason,
     pub cluster_plan: ClusterPlan,
@@ -93,8 +95,8 @@ pub(crate) struct DeleteRequest {
 }
 
 impl DeleteRequest {
-    /// Takes the member out of its cluster and off its server. A server that can't be reached is left as it is.
-    /// `of_departed` renders the outcomes whose texts differ between etcd and k3s.
+    /// Removes the member from its cluster and from its server. An unreachable server is left as it is. The closure
+    /// renders the outcomes whose messages differ between etcd and k3s.
     pub(crate) async fn run(
         self,
         steps: &dyn RemovalSteps,
@@ -172,10 +174,16 @@ impl EtcdAdmin for RemovalBackend<'_> {
     type Error = RemovalStepError;
 
     async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
-        let (leaver, Some(etcd_client)) = (&self.member, self.etcd_client().await) else {
+        let (leaving_member, Some(etcd_client)) = (&self.member, self.etcd_client().await) else {
             return Ok(None);
         };
-        Ok(survey_for_member(&etcd_client, own.unwrap_or_default(), leaver.member_id, leaver.topology).await)
+        Ok(survey_for_member(
+            &etcd_client,
+            own.unwrap_or_default(),
+            leaving_member.member_id,
+            leaving_member.topology,
+        )
+        .await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
@@ -233,18 +241,22 @@ impl Fleet for RemovalBackend<'_> {
     }
 
     async fn unused_servers(&self, servers: &BTreeSet<String>) -> UnusedServers {
-        let leaver = &self.member;
-        let asked = leaver
+        let leaving_member = &self.member;
+        let queried = leaving_member
             .cluster
             .servers
             .iter()
             .filter(|(name, _)| servers.contains(*name));
-        let asked = asked.map(|(name, server)| async move {
-            let host = leaver.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
+        let queried = queried.map(|(name, server)| async move {
+            let host = leaving_member
+                .connections
+                .connect(server, QUERY_TIMEOUT, false)
+                .await
+                .ok()?;
             let occupant = self.steps.observe_other_server(&host).await.ok()?;
             (!occupant.has_owned_member).then(|| (name.clone(), occupant.has_stopped_member))
         });
-        let (servers, rest): (_, Vec<bool>) = join_all(asked).await.into_iter().flatten().unzip();
+        let (servers, rest): (_, Vec<bool>) = join_all(queried).await.into_iter().flatten().unzip();
         UnusedServers {
             servers,
             has_stopped_member: rest.contains(&true),
@@ -260,11 +272,11 @@ impl Backend for RemovalBackend<'_> {
         let Some(server) = self.member.cluster.servers.get(self.member.server) else {
             return Ok(());
         };
-        let (connections, within) = (
+        let (connections, time_limit) = (
             self.member.connections,
             self.limits.time_remaining().min(CONNECT_TIMEOUT),
         );
-        match connections.connect(server, within, false).await {
+        match connections.connect(server, time_limit, false).await {
             Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::Connect(_)) => {
                 Err(RemovalStepError::SshConnection(error))
             }
@@ -281,11 +293,11 @@ impl Backend for RemovalBackend<'_> {
     }
 
     async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
-        let (leaver, in_cluster) = (&self.member, self.claim_in_etcd());
+        let (leaving_member, in_cluster) = (&self.member, self.claim_in_etcd());
         let survey = survey.filter(|_| self.host().is_none());
         let known = in_cluster.is_superseded(
-            leaver.connections,
-            &leaver.resource_key,
+            leaving_member.connections,
+            &leaving_member.resource_key,
             self.object_id.as_ref(),
             survey,
         );
@@ -317,7 +329,7 @@ impl<'a> RemovalBackend<'a> {
         self.host_connection.get()?.as_ref().ok()
     }
 
-    /// If no server lends a certificate, the next call asks again.
+    /// The client for the members, cached once it exists. If no certificate can be borrowed, the next call tries again.
     async fn etcd_client(&self) -> Option<Arc<EtcdClient<'a>>> {
         let known = || self.etcd_client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(etcd_client) = known().clone() {
@@ -328,24 +340,29 @@ impl<'a> RemovalBackend<'a> {
         etcd_client
     }
 
-    /// Dead servers don't block a destroy. But if the cluster has a quorum that needs them, they are not dead.
+    /// Refuses a destroy if the cluster has a quorum, and the unreachable servers could form one. Dead servers don't
+    /// block a destroy, but these are evidently alive.
     async fn refuse_if_quorum_is_unreachable(&self) -> Option<Diagnostic> {
-        let leaver = &self.member;
-        let unreached =
-            unreachable::connection_errors_by_server(leaver.connections, &leaver.cluster.servers, QUERY_TIMEOUT).await;
-        let mut servers: Vec<&str> = unreached.into_keys().collect();
+        let leaving_member = &self.member;
+        let unreachable = unreachable::connection_errors_by_server(
+            leaving_member.connections,
+            &leaving_member.cluster.servers,
+            QUERY_TIMEOUT,
+        )
+        .await;
+        let mut servers: Vec<&str> = unreachable.into_keys().collect();
         if servers.len() < 2 {
             return None;
         }
         let etcd_client = self.etcd_client().await?;
-        let all: Vec<String> = leaver.cluster.servers.keys().cloned().collect();
-        let answers = etcd_client.query_statuses(&all, QUERY_TIMEOUT).await;
-        let (_, api, _) = answers.iter().find(|(.., status)| status.has_leader())?;
+        let all: Vec<String> = leaving_member.cluster.servers.keys().cloned().collect();
+        let responses = etcd_client.query_statuses(&all, QUERY_TIMEOUT).await;
+        let (_, api, _) = responses.iter().find(|(.., status)| status.has_leader())?;
         api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
         let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
         voters.retain(|one| !one.is_learner);
         let (cluster, names) = (
-            leaver.configured_cluster_name,
+            leaving_member.configured_cluster_name,
             etcd_client.servers_by_member_id(&voters),
         );
         servers.retain(|server| names.values().any(|name| name == server));
@@ -360,17 +377,18 @@ impl<'a> RemovalBackend<'a> {
         }
     }
 
-    /// The end of a refusal that waits for other members: those that are not healthy, and why.
-    async fn describe_unhealthy_members(&self, obstacle: &RemoveMemberError<RemovalStepError>) -> String {
-        if !matches!(obstacle, RemoveMemberError::Refused(refusal) if refusal.needs_healthy_peers()) {
+    /// For a refusal that waits for other members, a closing paragraph that lists the unhealthy ones with their
+    /// reasons. Empty for other errors.
+    async fn describe_unhealthy_members(&self, error: &RemoveMemberError<RemovalStepError>) -> String {
+        if !matches!(error, RemoveMemberError::Refused(refusal) if refusal.needs_healthy_peers()) {
             return String::new();
         }
-        let (leaver, etcd_client) = (&self.member, self.etcd_client().await);
+        let (leaving_member, etcd_client) = (&self.member, self.etcd_client().await);
         let standing = observe_member_states(
             etcd_client.as_deref(),
-            leaver.connections,
-            leaver.cluster,
-            &leaver.unit_name,
+            leaving_member.connections,
+            leaving_member.cluster,
+            &leaving_member.unit_name,
         )
         .await;
         unhealthy_members_paragraph(&standing.down_members)

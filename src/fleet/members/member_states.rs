@@ -1,4 +1,4 @@
-//! Which members of a cluster take no part in it, and why, as far as that can be seen now.
+//! Determines which members of a cluster are down and why, and whether the others have a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,33 +25,33 @@ use crate::host::manual_commands;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ELECTION_WAIT: Duration = Duration::from_secs(15);
 
-/// A member that takes no part.
+/// A member that does not take part in its cluster: it is unreachable, is stopped, can't start, or has no leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DownMember {
     pub server: String,
     pub state: MemberState,
-    /// Whether its etcd answers, without a leader.
+    /// Whether the member's etcd responds, but knows no leader.
     pub responds_without_leader: bool,
-    /// What was seen, for messages.
+    /// What was observed of the member, as text for messages.
     description: String,
-    /// Its data directory, if its server has said it.
+    /// The member's data directory, if its server reported it.
     data_dir: Option<String>,
 }
 
 impl DownMember {
-    fn new(server: &str, state: MemberState, seen: impl ToString) -> Self {
+    fn new(server: &str, state: MemberState, observed: impl ToString) -> Self {
         Self {
             server: server.to_owned(),
             state,
             responds_without_leader: false,
-            description: seen.to_string(),
+            description: observed.to_string(),
             data_dir: None,
         }
     }
 
     fn unreachable(server: &str, error: impl fmt::Display) -> Self {
-        let seen = format!("the server could not be reached ({error})");
-        Self::new(server, MemberState::Unreachable, seen)
+        let observed = format!("the server could not be reached ({error})");
+        Self::new(server, MemberState::Unreachable, observed)
     }
 
     fn leaderless(server: &str) -> Self {
@@ -65,7 +65,8 @@ impl DownMember {
         }
     }
 
-    /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
+    /// Whether waiting longer for this member is of no use. A running member may still recover, and this run will start
+    /// the members on the given servers.
     pub fn will_stay_down(&self, coming: &BTreeSet<String>) -> bool {
         match &self.state {
             MemberState::Unreachable | MemberState::OtherCluster(_) => true,
@@ -85,12 +86,12 @@ impl fmt::Display for DownMember {
     }
 }
 
-/// All as lines of a message; nothing if none is down.
+/// Formats the down members as indented lines of a message. Empty if none is down.
 pub(crate) fn format_as_lines(all: &[DownMember]) -> String {
     all.iter().map(|one| format!("\n  {one}")).collect()
 }
 
-/// The end of a refusal that is about these members; nothing if none is down.
+/// A paragraph that lists the down members, for the end of a refusal. Empty if none is down.
 pub(crate) fn unhealthy_members_paragraph(all: &[DownMember]) -> String {
     match all {
         [] => String::new(),
@@ -98,21 +99,22 @@ pub(crate) fn unhealthy_members_paragraph(all: &[DownMember]) -> String {
     }
 }
 
-/// How the members of a cluster are.
+/// The observed states of a cluster's members: which are down, which vote, and whether there is a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStates {
-    /// Those that take no part.
+    /// The members that don't take part in the cluster.
     pub down_members: Vec<DownMember>,
-    /// The servers of those that vote. A voter that is not in the configuration has no name.
+    /// The server of each voter; `None` for a voter that is not in the configuration.
     voter_servers: Vec<Option<String>>,
-    /// Whether a member that answers knows a leader.
+    /// Whether any responding member knows a leader.
     has_leader: bool,
-    /// The server whose member the alarm CORRUPT names.
+    /// The server of the member for which the CORRUPT alarm is raised.
     corrupt_server: Option<String>,
 }
 
 impl MemberStates {
-    /// `listed` is what the member list says: the server of each member, and whether it votes. Without a list every server counts as a voter's.
+    /// Combines the down members with the member list. `listed` has the server of each member, and whether it votes.
+    /// Without a list, every server counts as having a voter.
     fn new(
         servers: Vec<String>,
         listed: Option<Vec<(Option<String>, bool)>>,
@@ -138,7 +140,7 @@ impl MemberStates {
         }
     }
 
-    /// Whether they have a quorum, if what was reached tells.
+    /// Whether the cluster has a quorum. `None` if too few members were reached to know.
     pub fn has_quorum(&self) -> Option<bool> {
         let (total, healthy) = self.voter_counts();
         let leaderless = self.down_members.iter().any(|one| one.responds_without_leader);
@@ -152,16 +154,16 @@ impl MemberStates {
     }
 
     pub fn unreachable_voter_count(&self) -> usize {
-        let unreached = self
+        let unreachable = self
             .down_members
             .iter()
             .filter(|one| one.state == MemberState::Unreachable);
-        unreached
+        unreachable
             .filter(|one| self.voter_servers.iter().any(|name| name.as_ref() == Some(&one.server)))
             .count()
     }
 
-    /// Whether there is no leader, and enough voters answer to elect one.
+    /// Whether there is no leader, but enough voters respond to elect one.
     fn may_soon_elect_leader(&self) -> bool {
         let answering = self
             .down_members
@@ -170,10 +172,11 @@ impl MemberStates {
         !self.has_leader && answering.count() >= quorum(self.voter_servers.len())
     }
 
-    /// The standings if no member knows a leader.
+    /// The member states of a cluster in which no member knows a leader. The voters are inferred from the members' own
+    /// lists.
     fn leaderless(
         servers: BTreeSet<String>,
-        said: &BTreeMap<String, MembershipReport>,
+        reported: &BTreeMap<String, MembershipReport>,
         mut down_members: Vec<DownMember>,
     ) -> Self {
         let has_data = |name: &&String| {
@@ -184,11 +187,11 @@ impl MemberStates {
         let voters = voters::voters_for_quorum_check(
             servers.clone(),
             &servers.iter().filter(has_data).cloned().collect(),
-            said,
+            reported,
         );
         down_members.retain(|one| voters.contains(&one.server) || one.state != MemberState::NoData);
-        let strangers = voters.difference(&servers);
-        down_members.extend(strangers.map(|name| {
+        let outsiders = voters.difference(&servers);
+        down_members.extend(outsiders.map(|name| {
             DownMember::new(
                 name,
                 MemberState::Unreachable,
@@ -202,22 +205,22 @@ impl MemberStates {
         }
     }
 
-    /// How many vote, and how many of them take part.
+    /// The number of voters, and the number of those that are healthy.
     pub fn voter_counts(&self) -> (usize, usize) {
         self.voter_counts_without("")
     }
 
-    /// The same without the member on this server.
+    /// The number of voters and of healthy voters, not counting the member on this server.
     pub fn voter_counts_without(&self, server: &str) -> (usize, usize) {
         let others = self.voter_servers.iter().filter(|name| name.as_deref() != Some(server));
-        let well = |name: &&Option<String>| {
+        let healthy = |name: &&Option<String>| {
             name.as_ref()
                 .is_some_and(|name| self.down_members.iter().all(|one| one.server != *name))
         };
-        (others.clone().count(), others.filter(well).count())
+        (others.clone().count(), others.filter(healthy).count())
     }
 
-    /// The way back to a quorum. `damaged` is a member whose damage the caller has seen.
+    /// The remedy that restores a quorum. `damaged` is a member whose damage the caller has observed.
     fn remedy_to_regain_quorum(&self, cluster: &str, damaged: Option<(&str, &DataDamage)>) -> Remedy {
         let standing = |name: &String| {
             let down = self.down_members.iter().find(|one| one.server == *name);
@@ -233,12 +236,13 @@ impl MemberStates {
             .iter()
             .filter(|one| one.state.has_damaged_files())
             .chain(&self.down_members);
-        let folder = damaged_first.find_map(|one| one.data_dir.clone());
-        let folder = folder.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
-        Remedy::to_regain_quorum(cluster, &folder, &voters)
+        let dir = damaged_first.find_map(|one| one.data_dir.clone());
+        let dir = dir.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
+        Remedy::to_regain_quorum(cluster, &dir, &voters)
     }
 
-    /// The same for a message.
+    /// Advice on how to restore a quorum, as text for a message. `damaged` is a member whose damage the caller has
+    /// observed.
     pub fn advice_to_regain_quorum(
         &self,
         kind: Distribution,
@@ -260,7 +264,8 @@ impl MemberStates {
         }
     }
 
-    /// How to repair the data of the member on `server`, and whether that is safe now. `remedy` gives that member the data of the others.
+    /// Advice on how to repair the data of the member on `server`, and on whether that is safe at present. `remedy` is
+    /// how that member would get the data of the others.
     pub fn data_repair_advice(
         &self,
         (kind, cluster): (Distribution, &str),
@@ -285,38 +290,38 @@ impl MemberStates {
     }
 }
 
-/// Whether a member takes part.
+/// The result of probing one member: it responds, it only runs, or it is down.
 enum MemberProbeResult {
     Responds(String, Box<(MemberApi, Status)>),
-    /// It runs, and could not be asked.
+    /// The member's service runs, and there was no client to query it with.
     RunningNotQueried,
     Down(DownMember),
 }
 
-/// Asks a member, and looks at its server if it does not answer.
+/// Queries a member's status and, if it does not respond, observes its server to find out why.
 async fn probe_member(
     etcd_client: Option<&EtcdClient<'_>>,
     connections: &Connections,
     (cluster, unit): (&ClusterModel, &str),
     (name, server): (&str, &ServerModel),
 ) -> MemberProbeResult {
-    let of_clock = |far_off: SevereClockSkew| {
+    let of_clock = |clock_skew: SevereClockSkew| {
         MemberProbeResult::Down(DownMember::new(
             name,
             MemberState::CannotStart(StartFailure::ClockSkew),
-            far_off,
+            clock_skew,
         ))
     };
-    let answered = match etcd_client {
+    let responded = match etcd_client {
         Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
         None => None,
     };
-    let status_error = match answered {
-        Some(Ok(answer)) => return MemberProbeResult::Responds(name.to_owned(), Box::new(answer)),
+    let status_error = match responded {
+        Some(Ok(response)) => return MemberProbeResult::Responds(name.to_owned(), Box::new(response)),
         Some(Err(EtcdClientError::SshConnection(error @ ConnectionError::Connect(_)))) => {
             return MemberProbeResult::Down(DownMember::unreachable(name, error));
         }
-        Some(Err(EtcdClientError::ClockSkew(far_off))) => return of_clock(far_off),
+        Some(Err(EtcdClientError::ClockSkew(clock_skew))) => return of_clock(clock_skew),
         Some(Err(error)) => Some(error),
         None => None,
     };
@@ -327,15 +332,18 @@ async fn probe_member(
     // A member that rejects its peers' certificates may never begin to serve.
     if status_error.is_some()
         && cluster.tls_enabled()
-        && let Some(far_off) = SevereClockSkew::detect(&host, name).await
+        && let Some(clock_skew) = SevereClockSkew::detect(&host, name).await
     {
-        return of_clock(far_off);
+        return of_clock(clock_skew);
     }
-    let seen = match observe_service::observe_member_service(&host, cluster, unit).await {
-        Ok(seen) => seen,
+    let observed = match observe_service::observe_member_service(&host, cluster, unit).await {
+        Ok(observed) => observed,
         Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
     };
-    let (standing, service) = (seen.member.member_state(&[cluster.token()]), &seen.service_state);
+    let (standing, service) = (
+        observed.member.member_state(&[cluster.token()]),
+        &observed.service_state,
+    );
     let words = match (&standing, status_error) {
         (MemberState::Serving | MemberState::RunningWithoutLeader, None) => {
             return MemberProbeResult::RunningNotQueried;
@@ -354,13 +362,13 @@ async fn probe_member(
         (MemberState::Stopped | MemberState::Unreachable, _) => format!("its service is {service}"),
     };
     MemberProbeResult::Down(DownMember {
-        data_dir: seen.data_dir,
+        data_dir: observed.data_dir,
         ..DownMember::new(name, standing, words)
     })
 }
 
-/// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at. A leader that has just stopped leaves
-/// an election behind, which this waits for.
+/// Probes the members on all servers at once. Without an etcd client, only their services are observed. Waits for an
+/// election, such as after the leader has just stopped.
 pub(crate) async fn observe_member_states(
     etcd_client: Option<&EtcdClient<'_>>,
     connections: &Connections,
@@ -370,15 +378,15 @@ pub(crate) async fn observe_member_states(
     let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
     let until = Instant::now() + (election * 5).min(MAX_ELECTION_WAIT);
     loop {
-        let standings = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;
-        if !standings.may_soon_elect_leader()
+        let member_states = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;
+        if !member_states.may_soon_elect_leader()
             || Instant::now() >= until
             || connections
                 .sleep_unless_stopped(Duration::from_millis(300))
                 .await
                 .is_err()
         {
-            return standings;
+            return member_states;
         }
     }
 }
@@ -390,49 +398,49 @@ async fn observe_member_states_once(
     unit: &str,
 ) -> MemberStates {
     let servers = cluster.servers.iter();
-    let asked = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
-    let (mut answers, mut down) = (Vec::new(), Vec::new());
-    for part in join_all(asked).await {
+    let queried = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
+    let (mut responses, mut down) = (Vec::new(), Vec::new());
+    for part in join_all(queried).await {
         match part {
-            MemberProbeResult::Responds(name, answer) => answers.push((name, answer.0, answer.1)),
+            MemberProbeResult::Responds(name, response) => responses.push((name, response.0, response.1)),
             MemberProbeResult::Down(one) => down.push(one),
             MemberProbeResult::RunningNotQueried => {}
         }
     }
-    let (answers, leaderless): (Vec<_>, Vec<_>) = answers.into_iter().partition(|(.., status)| status.has_leader());
+    let (responses, leaderless): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(.., status)| status.has_leader());
     down.extend(leaderless.iter().map(|(name, ..)| DownMember::leaderless(name)));
     down.sort_by(|one, other| one.server.cmp(&other.server));
-    let Some((etcd_client, (_, api, _))) = etcd_client.zip(answers.first()) else {
-        let (running, answers) = (down.iter().filter(|one| one.state.is_running()), &leaderless);
-        let asked = running.map(|one| async move {
+    let Some((etcd_client, (_, api, _))) = etcd_client.zip(responses.first()) else {
+        let (running, responses) = (down.iter().filter(|one| one.state.is_running()), &leaderless);
+        let queried = running.map(|one| async move {
             Some((
                 one.server.clone(),
-                local_member_list::query_local_member_list(etcd_client?, &one.server, answers)
+                local_member_list::query_local_member_list(etcd_client?, &one.server, responses)
                     .await?
                     .report,
             ))
         });
-        let said = join_all(asked).await.into_iter().flatten().collect();
-        return MemberStates::leaderless(cluster.servers.keys().cloned().collect(), &said, down);
+        let reported = join_all(queried).await.into_iter().flatten().collect();
+        return MemberStates::leaderless(cluster.servers.keys().cloned().collect(), &reported, down);
     };
     // A learner gives no list.
-    let voter = answers.iter().find(|(.., status)| !status.is_learner);
+    let voter = responses.iter().find(|(.., status)| !status.is_learner);
     let members = voter.map_or(api, |(_, api, _)| api).members(QUERY_TIMEOUT).await.ok();
     let names = etcd_client.servers_by_member_id(members.as_deref().unwrap_or_default());
-    let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
+    let alarms = match responses.iter().find(|(_, _, status)| !status.errors.is_empty()) {
         Some((_, api, _)) => api.alarms(QUERY_TIMEOUT).await.unwrap_or_default(),
         None => BTreeSet::new(),
     };
     let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt_server = corrupt.and_then(|(id, _)| names.get(id).cloned());
-    down.extend(answers.iter().filter_map(|(server, _, status)| {
+    down.extend(responses.iter().filter_map(|(server, _, status)| {
         let DataDamage::CopiedFromOtherServer { source_server } = detect_copied_data(server, status.member_id, &names)?
         else {
             return None;
         };
-        let seen = format!("its etcd has a copy of the data of {source_server}, and runs as that member");
+        let observed = format!("its etcd has a copy of the data of {source_server}, and runs as that member");
         let cause = StartFailure::DataDamaged(DataDamage::CopiedFromOtherServer { source_server });
-        Some(DownMember::new(server, MemberState::CannotStart(cause), seen))
+        Some(DownMember::new(server, MemberState::CannotStart(cause), observed))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let listed = members.map(|members| {
@@ -485,28 +493,28 @@ mod tests {
 
     #[test]
     fn an_unreachable_server_does_not_prove_quorum_loss() {
-        let unreached = |server| DownMember::unreachable(server, "no answer");
+        let unreachable = |server| DownMember::unreachable(server, "no answer");
         let standing = |has_leader, down: &[DownMember]| {
             let servers = ["a", "b", "c"].map(str::to_owned).to_vec();
             let all = MemberStates::new(servers, None, down.to_vec());
             MemberStates { has_leader, ..all }.has_quorum()
         };
         assert_eq!(
-            standing(true, &[stopped_member("a"), unreached("b")]),
+            standing(true, &[stopped_member("a"), unreachable("b")]),
             Some(true),
             "c has a leader"
         );
         assert_eq!(
-            standing(false, &[stopped_member("a"), unreached("b"), unreached("c")]),
+            standing(false, &[stopped_member("a"), unreachable("b"), unreachable("c")]),
             None
         );
         let leaderless = DownMember::leaderless("c");
         assert_eq!(
-            standing(false, &[unreached("a"), unreached("b"), leaderless]),
+            standing(false, &[unreachable("a"), unreachable("b"), leaderless]),
             Some(false)
         );
         assert_eq!(
-            standing(false, &[stopped_member("a"), stopped_member("b"), unreached("c")]),
+            standing(false, &[stopped_member("a"), stopped_member("b"), unreachable("c")]),
             Some(false)
         );
     }

@@ -1,4 +1,4 @@
-//! Questions and requests to the members of a running cluster, for etcd and for k3s.
+//! Queries and requests to the members of a running cluster, for etcd and for k3s.
 
 pub mod agreement;
 pub mod borrow_certificate;

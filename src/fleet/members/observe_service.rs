@@ -1,4 +1,4 @@
-//! Looks at a member's server, for its [`MemberState`].
+//! Observes a member's service and data on its server, to determine its [`MemberState`].
 
 use std::time::Duration;
 
@@ -28,19 +28,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct ObservedService {
-    /// Without what only etcd can say: whether it has a leader.
+    /// What the server shows of the member. `has_leader` is always false here, since only etcd can report it.
     pub member: MemberObservation,
-    /// The state of its service, such as `failed`.
+    /// The state of the member's service, such as `failed`.
     pub service_state: String,
-    /// Its data directory, unless k3s runs it.
+    /// The member's data directory; `None` for k3s.
     pub data_dir: Option<String>,
 }
 
 /// The log of a service's last start.
 pub(crate) struct StartLog {
-    /// The lines that say most.
+    /// The most informative lines of the log, indented for a message.
     pub excerpt: String,
-    /// The damage to the data, if that made it exit.
+    /// The damage to the member's data, if that made the process exit.
     pub damage: Option<DataDamage>,
 }
 
@@ -82,10 +82,10 @@ pub(crate) async fn observe_member_service(
     cluster: &ClusterModel,
     unit: &str,
 ) -> Result<ObservedService, RunError> {
-    let mut seen = parse_observation(&run_observe_script(host, &cluster.name, unit).await?);
+    let mut observed = parse_observation(&run_observe_script(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
-    seen.member.has_data |= cluster.adopted_from.is_some() && seen.member.cluster_token.is_none();
-    Ok(seen)
+    observed.member.has_data |= cluster.adopted_from.is_some() && observed.member.cluster_token.is_none();
+    Ok(observed)
 }
 
 fn parse_observation(output: &Output) -> ObservedService {
@@ -111,8 +111,8 @@ fn parse_observation(output: &Output) -> ObservedService {
     }
 }
 
-/// Takes the servers of another cluster out of `cluster`, so that a delete neither asks nor changes them. All deletes of a run share one look at
-/// each server.
+/// Removes the servers that belong to another cluster from `cluster`, and returns them, so that a delete neither
+/// queries nor changes them. All deletes of a run share one observation of each server.
 pub(crate) async fn exclude_other_cluster_servers(
     connections: &Connections,
     cluster: &mut ClusterModel,
@@ -120,19 +120,22 @@ pub(crate) async fn exclude_other_cluster_servers(
     let Ok(shared) = connections.shared_connection(cluster.token(), None) else {
         return OtherClusterServers::default();
     };
-    let mut standings = shared.member_states.lock().await;
+    let mut member_states = shared.member_states.lock().await;
     let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
-    let unknown = model.servers.iter().filter(|(name, _)| !standings.contains_key(*name));
-    let asked = unknown.map(|(name, server)| async move {
+    let unknown = model
+        .servers
+        .iter()
+        .filter(|(name, _)| !member_states.contains_key(*name));
+    let queried = unknown.map(|(name, server)| async move {
         let host = connections.connect(server, CONNECT_TIMEOUT, false).await.ok()?;
-        let seen = observe_member_service(&host, model, unit).await.ok()?;
-        Some((name.clone(), seen.member.member_state(&[model.token()])))
+        let observed = observe_member_service(&host, model, unit).await.ok()?;
+        Some((name.clone(), observed.member.member_state(&[model.token()])))
     });
-    let asked: Vec<Option<(String, MemberState)>> = join_all(asked).await;
-    standings.extend(asked.into_iter().flatten());
-    let strangers = OtherClusterServers::from_member_states(&standings);
-    cluster.servers.retain(|name, _| !strangers.servers.contains(name));
-    strangers
+    let queried: Vec<Option<(String, MemberState)>> = join_all(queried).await;
+    member_states.extend(queried.into_iter().flatten());
+    let outsiders = OtherClusterServers::from_member_states(&member_states);
+    cluster.servers.retain(|name, _| !outsiders.servers.contains(name));
+    outsiders
 }
 
 #[cfg(test)]

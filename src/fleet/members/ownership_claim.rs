@@ -1,5 +1,6 @@
-//! To which object of Terraform's the member or the k3s on a server belongs: a file beside its configuration says it. A create writes it before
-//! it changes anything else, so that the delete of the object before it takes nothing away, whichever process carries that out.
+//! Records which Terraform object owns the member or the k3s on a server, in a file next to its configuration. A create
+//! writes that file before it changes anything else, so that the delete of the replaced object removes nothing,
+//! whichever process runs it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,20 +19,21 @@ use crate::plugin::diagnostics::Diagnostic;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The object that is to have it.
+/// The claim of the Terraform object that is being created or updated on the member on a server.
 pub struct OwnershipClaim {
     object_id: TerraformObjectId,
     is_create: bool,
-    /// Written down also if nothing says to which object it belongs.
+    /// Whether the claim is written even if the server records no owner yet.
     is_always_written: bool,
     was_written: AtomicBool,
 }
 
 impl OwnershipClaim {
-    /// Of a create, or of an update of the object whose private state this is.
+    /// The claim for a create, with a new object ID, or for an update of the object with this private state.
     ///
     /// # Errors
-    /// If the machine gives no random text.
+    ///
+    /// If the operating system returns no random numbers.
     pub fn new(is_create: bool, private: &[u8]) -> Result<Self, Diagnostic> {
         let own = PrivateState::decode(private).object_id.filter(|_| !is_create);
         Ok(Self {
@@ -46,13 +48,14 @@ impl OwnershipClaim {
         &self.object_id
     }
 
-    /// The private state that keeps it.
+    /// The private state to store with the object. It has the object's ID, unless the object had none and the claim was
+    /// not written.
     pub fn private_state(&self) -> PrivateState {
         let known = self.is_always_written || self.was_written.load(Ordering::Relaxed);
         PrivateState::for_object(Some(self.object_id.clone()).filter(|_| known))
     }
 
-    /// The same after a change that failed: an update keeps the notes that were there before it.
+    /// The private state to store after a failed change. An update keeps the flags that `before` has.
     pub fn private_state_after_failure(&self, before: &PrivateState) -> PrivateState {
         let now = self.private_state();
         if self.is_create {
@@ -63,71 +66,76 @@ impl OwnershipClaim {
         private_state
     }
 
-    /// The file in this folder, for a script that brings everything onto the server.
-    pub fn file_to_install(&self, folder: &str) -> Option<FileSpec> {
+    /// The claim file in this directory, for the script that installs all of a member's files, and marks the claim as
+    /// written. `None` if the claim need not be written.
+    pub fn file_to_install(&self, dir: &str) -> Option<FileSpec> {
         if self.is_always_written {
             self.was_written.store(true, Ordering::Relaxed);
         }
-        self.is_always_written.then(|| claim_file(folder, &self.object_id))
+        self.is_always_written.then(|| claim_file(dir, &self.object_id))
     }
 
-    /// Takes what is on the server already. `now`: the object that it belongs to. Returns whether that was another one, or none.
+    /// Takes over what is already on the server by writing the claim file. `now` is the present owner. Returns whether
+    /// the file was written.
     ///
     /// # Errors
+    ///
     /// If the script can't run.
     pub async fn take_ownership(
         &self,
         host: &Host,
-        folder: &str,
+        dir: &str,
         now: Option<&TerraformObjectId>,
     ) -> Result<bool, RunError> {
         if now == Some(&self.object_id) || !(self.is_always_written || now.is_some()) {
             return Ok(false);
         }
-        write_claim_file(host, folder, &self.object_id).await?;
+        write_claim_file(host, dir, &self.object_id).await?;
         self.was_written.store(true, Ordering::Relaxed);
         Ok(true)
     }
 
-    /// A create failed: Terraform keeps the object before it, if there was one, and what is on the server is that one's again.
-    pub async fn restore_previous_owner(&self, host: &Host, folder: &str, before: Option<&TerraformObjectId>) {
+    /// After a failed create, returns ownership on the server to the replaced object, which Terraform keeps, or to no
+    /// object if there was none.
+    pub async fn restore_previous_owner(&self, host: &Host, dir: &str, before: Option<&TerraformObjectId>) {
         if !self.is_create || !self.was_written.load(Ordering::Relaxed) {
             return;
         }
         let given = match before {
-            Some(before) => write_claim_file(host, folder, before).await,
+            Some(before) => write_claim_file(host, dir, before).await,
             None => {
-                let script = Script::new("recording that no Terraform resource owns the server").set("folder", folder);
+                let script = Script::new("recording that no Terraform resource owns the server").set("folder", dir);
                 host.run_checked(&script.line("remove_files \"$folder/object\""))
                     .await
                     .map(drop)
             }
         };
         if let Err(error) = given {
-            // The next plan shows it as drift, and the apply ends that.
+            // The next plan shows it as drift, and the apply repairs it.
             tracing::debug!(%error, "what is on the server was not given back");
         }
     }
 }
 
-fn claim_file(folder: &str, object: &TerraformObjectId) -> FileSpec {
-    root_only_file(format!("{folder}/object"), &object.to_string())
+fn claim_file(dir: &str, object: &TerraformObjectId) -> FileSpec {
+    root_only_file(format!("{dir}/object"), &object.to_string())
 }
 
-async fn write_claim_file(host: &Host, folder: &str, object: &TerraformObjectId) -> Result<(), RunError> {
-    let script =
-        Script::new("recording which Terraform resource owns the server").write_file(&claim_file(folder, object));
+async fn write_claim_file(host: &Host, dir: &str, object: &TerraformObjectId) -> Result<(), RunError> {
+    let script = Script::new("recording which Terraform resource owns the server").write_file(&claim_file(dir, object));
     host.run_checked(&script).await.map(drop)
 }
 
-/// Which object a member belongs to, as its cluster knows it. The server of a member says it too, unless it is down.
+/// The key in the cluster that records which Terraform object owns a member. The member's server records it too, but
+/// may be down.
 pub struct ClaimInEtcd<'a> {
     pub cluster: &'a str,
     pub server: &'a str,
 }
 
 impl ClaimInEtcd<'_> {
-    /// A member that is added again has another ID, so what is left of a previous one says nothing of it.
+    /// The etcd key of the claim on the member with this ID. A member that is added again has a new ID, so a leftover
+    /// claim does not apply to it.
     fn key_for_member(&self, id: u64) -> String {
         format!(
             "terraform-provider-etcd/{}/objects/member/{}/{id:x}",
@@ -149,27 +157,29 @@ impl ClaimInEtcd<'_> {
         }
     }
 
-    /// Deletes the key of a member that is removed.
+    /// Deletes the claim of a member that was removed.
     pub async fn delete(&self, api: &MemberApi, id: u64) {
         if let Err(error) = api.delete(&self.key_for_member(id), QUERY_TIMEOUT).await {
             tracing::debug!(%error, "the cluster still knows which object the member belonged to");
         }
     }
 
-    /// Whether a member belongs to another object than `own`. `thing`: its key in this process. `survey`: only if its server can't be asked.
+    /// Whether the member belongs to another Terraform object than `own`. The string argument is the member's key in
+    /// this process's record of the newest objects. Pass `survey` only if the member's server can't be queried.
     ///
     /// # Errors
-    /// If the cluster does not answer.
+    ///
+    /// If the cluster does not respond.
     pub async fn is_superseded(
         &self,
         connections: &Connections,
-        thing: &str,
+        resource_key: &str,
         own: Option<&TerraformObjectId>,
         survey: Option<&Survey>,
     ) -> Result<bool, ApiError> {
         let known = connections
             .newest_objects()
-            .and_then(|newest| newest.is_superseded(thing, own));
+            .and_then(|newest| newest.is_superseded(resource_key, own));
         if let Some(known) = known {
             return Ok(known);
         }
@@ -182,25 +192,26 @@ impl ClaimInEtcd<'_> {
     }
 }
 
-/// Something on a server that may belong to another object.
+/// Locates the claim file of a member or k3s server, to find out which Terraform object owns it.
 pub struct ClaimOnServer<'a> {
-    /// Its key in this process.
+    /// The key of the resource in this process's record of the newest objects.
     pub resource_key: String,
     pub server: &'a ServerModel,
-    /// The folder with its configuration.
+    /// The directory on the server with the resource's configuration and its claim file.
     pub config_dir: &'a str,
-    /// The file there that says of which cluster it is, and what has to be in it.
+    /// The name of the file in `config_dir` that identifies the cluster, and the content that it must have.
     pub cluster_marker: (&'a str, &'a str),
 }
 
-/// Which object something on a server belongs to, as far as a delete has to know it.
+/// Which Terraform object owns a member on a server, from the view of an object that is being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// The object that is asked about.
+    /// The object that is being deleted owns it, or no other owner is known.
     ThisObject,
-    /// An object that this process has created or planned.
+    /// A newer object, which this process has created or planned, owns it.
     SuccessorInThisRun,
-    /// An object that only the server names. Its create may have failed while the server went down: then no state has it.
+    /// An object that only the server's claim file names. Its create may have failed while the server went down: then
+    /// no state has it.
     OtherObject,
     /// The server has the token or ID of another cluster.
     OtherCluster,
@@ -227,7 +238,8 @@ impl Owner {
 }
 
 impl ClaimOnServer<'_> {
-    /// Whether it belongs to a newer object than the one with this private state. A server that can't be reached does not say so.
+    /// Determines whether the object with this private state still owns the resource, or a newer one does. An
+    /// unreachable server counts as naming no other owner.
     pub async fn owner(&self, connections: &Connections, private: &PrivateState) -> Owner {
         let own = private.object_id.as_ref();
         let known = connections
@@ -249,13 +261,15 @@ impl ClaimOnServer<'_> {
         }
     }
 
-    /// The object that it belongs to, as its server says.
+    /// The Terraform object that the server's claim file names. `None` if there is none, or if the server is
+    /// unreachable or belongs to another cluster.
     pub async fn recorded_owner(&self, connections: &Connections) -> Option<TerraformObjectId> {
         let (mark, object) = self.read_marker_and_owner(connections).await?;
         object.filter(|_| mark == self.cluster_marker.1)
     }
 
-    /// The mark of the cluster on the server, and the object there.
+    /// Reads the cluster marker and the owner's object ID from the server. `None` if it is unreachable or has no
+    /// marker.
     async fn read_marker_and_owner(&self, connections: &Connections) -> Option<(String, Option<TerraformObjectId>)> {
         let host = connections.connect(self.server, CONNECT_TIMEOUT, false).await.ok()?;
         let script = Script::new("reading which Terraform resource owns the server")

@@ -1,5 +1,5 @@
-//! The cluster's refresh connects to each member ahead of that member's own refresh, which Terraform begins only afterwards. Only the connection
-//! is made ahead, and it is used once: every answer is asked for by the refresh that reports it.
+//! The cluster's refresh connects to each member in advance, for that member's own refresh, which Terraform begins only
+//! afterward. Only the connection is made in advance, and it is used once: each refresh makes its own queries.
 
 use std::time::Duration;
 
@@ -17,21 +17,22 @@ use crate::host::{Host, Tunnel};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A tunnel to a member's client port that is being opened. That needs no certificate, so it runs beside the script that lends one.
+/// A tunnel to a member's client port that is being opened in the background. That needs no certificate, so it runs in
+/// parallel with the script that borrows one.
 pub struct PendingTunnel(AbortOnDropHandle<Option<Tunnel>>);
 
-/// A member's first answers.
+/// The results of a refresh's first queries to a member, with the connection.
 pub struct InitialResponses {
     pub api: MemberApi,
     pub status: Status,
-    /// Its own view. Empty if it gives none, as a learner.
+    /// The member list as this member knows it. Empty if it gives none, as a learner does.
     pub members: Vec<Member>,
     /// The cluster's write probe, if it goes through this member.
     pub write_probe: Option<BackgroundWriteProbe>,
 }
 
 impl PendingTunnel {
-    /// `None` if there is no such server.
+    /// Starts to open a tunnel to the client port of the member on `server`. `None` if the topology has no such server.
     pub fn start(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
         let (_, place) = topology.find_server(server).ok()?;
         let (host, address, port) = (host.clone(), place.loopback_address().to_string(), place.client_port);
@@ -39,17 +40,17 @@ impl PendingTunnel {
         Some(Self(AbortOnDropHandle::new(opening)))
     }
 
-    /// Goes on with the handshake in the background, and leaves the connection for [`query_preconnected`].
+    /// Continues with the TLS handshake in the background, and stores the connection for [`query_preconnected`].
     pub async fn connect_in_background(
         self,
         connections: &Connections,
         cluster: &ClusterModel,
         topology: &Topology,
         server: &str,
-        lent: Option<BorrowedCertificate>,
+        borrowed: Option<BorrowedCertificate>,
     ) {
         let (Some(etcd_client), Ok(model)) = (
-            EtcdClient::with_borrowed_certificate(connections, cluster, topology, lent),
+            EtcdClient::with_borrowed_certificate(connections, cluster, topology, borrowed),
             cluster.server(server),
         ) else {
             return;
@@ -78,11 +79,12 @@ impl PendingTunnel {
 }
 
 impl InitialResponses {
-    /// Asks all questions at once. `None` if the member gives no status within the time.
-    pub async fn query(session: &Session, api: MemberApi, within: Duration) -> Option<Self> {
+    /// Queries a member's status and member list at once, and starts the cluster's write probe unless one has been
+    /// started. `None` if the member reports no status in time.
+    pub async fn query(session: &Session, api: MemberApi, time_limit: Duration) -> Option<Self> {
         let write_probe = BackgroundWriteProbe::start_once_per_run(session, &api);
-        let members = async { Ok(api.members(within).await.unwrap_or_default()) };
-        let (status, members) = tokio::try_join!(api.status(within), members).ok()?;
+        let members = async { Ok(api.members(time_limit).await.unwrap_or_default()) };
+        let (status, members) = tokio::try_join!(api.status(time_limit), members).ok()?;
         Some(Self {
             api,
             status,
@@ -94,30 +96,31 @@ impl InitialResponses {
 
 /// The outcome of [`query_preconnected`].
 pub enum PreconnectedQuery {
-    /// No connection was made ahead.
+    /// No usable connection was made in advance, so the caller has to connect itself.
     NoConnection,
     NoResponse,
     Responded(Box<InitialResponses>),
 }
 
-/// Asks the member on this server over the connection that was made ahead. Connecting and asking may each take `within`.
+/// Queries the member on this server over the connection that was made in advance. The timeout applies to connecting
+/// and to querying separately.
 pub async fn query_preconnected(
     connections: &Connections,
     cluster: &ClusterModel,
     server: &str,
-    within: Duration,
+    time_limit: Duration,
 ) -> PreconnectedQuery {
     let model = cluster.server(server).ok();
     let Some(connecting) = model.and_then(|model| connections.take_preconnection(model, cluster.token())) else {
         return PreconnectedQuery::NoConnection;
     };
-    match timeout(within, connecting).await {
-        Ok(Ok(Some(api))) => InitialResponses::query(&connections.session(cluster.token()), api, within)
+    match timeout(time_limit, connecting).await {
+        Ok(Ok(Some(api))) => InitialResponses::query(&connections.session(cluster.token()), api, time_limit)
             .await
-            .map_or(PreconnectedQuery::NoResponse, |answer| {
-                PreconnectedQuery::Responded(Box::new(answer))
+            .map_or(PreconnectedQuery::NoResponse, |response| {
+                PreconnectedQuery::Responded(Box::new(response))
             }),
-        // A member may listen at its previous port, where only the usual way finds it.
+        // A member may listen at its previous port, where only a regular connection attempt finds it.
         Ok(_) => PreconnectedQuery::NoConnection,
         Err(_) => PreconnectedQuery::NoResponse,
     }

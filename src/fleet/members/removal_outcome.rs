@@ -1,4 +1,4 @@
-//! The errors and messages of a member's leaving, for both etcd and k3s.
+//! The outcomes, errors and messages of a member's removal, for both etcd and k3s.
 
 use std::time::Duration;
 
@@ -23,36 +23,36 @@ use crate::fleet::servers::mounts;
 use crate::host::{Output, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// How long a step that ran into the deadline gets to give its own, more exact error.
+/// How long after the deadline a step may still return its own, more exact error.
 const DEADLINE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub enum RemovalStepError {
-    /// The server can't be asked for.
+    /// No connection to the server can be attempted, such as with an invalid SSH configuration.
     SshConnection(ConnectionError),
     /// The cluster's lock could not be taken.
     ClusterLock(TurnError),
-    /// Something is mounted in a folder that would be deleted; the text says which.
+    /// A file system is mounted in a directory that would be deleted; the text names it.
     MountBlocksDeletion(String),
     /// Nothing is mounted at this mount point, which is for the member's data.
     DataDiskUnmounted(String),
-    /// A disk is mounted at this place inside the data.
+    /// A disk is mounted at this path inside the member's data.
     MountPointInsideData(String),
-    /// The member list does not show the change.
+    /// The member list does not show the removal.
     RemovalNotConfirmed(UnconfirmedListChange),
-    /// The cluster does not say to which object the member belongs.
+    /// The member's ownership claim could not be read from the cluster.
     OwnerLookupFailed(ApiError),
     ScriptFailed(RunError),
 }
 
-/// The state of a server after its member left.
+/// The state of a server after the delete of its member.
 #[derive(Debug)]
 pub enum RemovalOutcome {
-    /// Nothing is left to say.
+    /// The member was removed, and there is nothing to report.
     Removed,
-    /// The server was not reached. `was_last`: the member is still in its member list.
+    /// The server was not reached. If `is_still_listed`, the member is still in its member list.
     ServerUnreachable { is_still_listed: bool, error: String },
-    /// These mounts kept the files from being deleted.
+    /// The member's files were not deleted, because of file systems at these mount points.
     BlockedByMounts(Vec<String>),
     /// The member still runs, because its cluster may stay.
     LeftRunning,
@@ -68,7 +68,7 @@ impl RemovalOutcome {
         }
     }
 
-    /// The outcome of a script that deletes files.
+    /// The outcome of the script that deletes a member's files, from what it reported.
     pub fn from_output(output: &Output) -> Self {
         let mounted = mounts::parse_blocking_mounts(output);
         if mounted.is_empty() {
@@ -93,10 +93,12 @@ pub async fn try_to_transfer_leadership(etcd_client: Option<&EtcdClient<'_>>, su
     }
 }
 
-/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was reachable.
+/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was
+/// reachable.
 pub fn warnings_for_superseded_delete(what: &str, server: &str, reached: bool) -> Diagnostics {
     tracing::info!(server, "it belongs to a newer Terraform resource, and stays as it is");
-    // Only this process or a server that is down can have said so late. An object that this process made is in the state.
+    // At this late point, only this process or a server that is down can have named a successor. An object that this
+    // process created is in the state.
     let owner = if reached {
         Owner::SuccessorInThisRun
     } else {
@@ -105,18 +107,21 @@ pub fn warnings_for_superseded_delete(what: &str, server: &str, reached: bool) -
     owner.delete_warning(what, server).into_iter().collect()
 }
 
-/// Whether the file `object` of a server says that no object has the member there: its delete left it running. `leave_running` in
-/// `remove_member.sh` and `k3s/remove.sh` writes that, as one word. So every object takes the member for another one's until it has claimed it.
+/// Whether the content of a server's claim file, `object`, means that no Terraform object owns the member, because its
+/// delete left it running. `leave_running` in `remove_member.sh` and `k3s/remove.sh` writes that, as a single token. So
+/// every object treats the member as another's until it has claimed it.
 pub fn was_left_running(object: &str) -> bool {
     object.starts_with("left")
 }
 
-/// The object of a member that is imported, as its server has it.
+/// The Terraform object ID for an imported member, from the content of its server's claim file. `None` if no object
+/// owns the member.
 pub fn object_id_for_import(object: &str) -> Option<TerraformObjectId> {
     TerraformObjectId::parse(object).filter(|_| !was_left_running(object))
 }
 
-/// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
+/// A warning that `what` still runs on `server`, since its cluster may stay. `None` if this run already gave it for the
+/// cluster.
 pub fn still_running_warning(session: &Session, member_noun: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
     let first = session.once_per_run.should_report("members still run");
     first.then(|| {
@@ -129,7 +134,7 @@ pub fn still_running_warning(session: &Session, member_noun: &str, server: &str,
     })
 }
 
-/// The error of a delete.
+/// The error diagnostic for a failed delete of the member on `server`.
 pub fn delete_error(kind: Distribution, server: &str, detail: String) -> Diagnostic {
     let summary = match kind {
         Distribution::Etcd => format!("Member {server} can't leave the cluster"),
@@ -138,28 +143,28 @@ pub fn delete_error(kind: Distribution, server: &str, detail: String) -> Diagnos
     Diagnostic::error(summary, detail).at(MEMBER.server())
 }
 
-/// Ends a delete that takes longer than `within`. A script on a server whose disk hangs would otherwise get its own, longer limit. Every step of a
-/// delete may be cut off, and the next one continues.
+/// Runs a delete, and fails it once it exceeds its timeout. A script on a server whose disk hangs would otherwise get
+/// its own, longer limit. Every step of a delete is safe to interrupt, and the next delete continues.
 pub async fn with_delete_timeout(
     kind: Distribution,
     server: &str,
-    within: Duration,
+    time_limit: Duration,
     delete: impl Future<Output = Diagnostics>,
 ) -> Diagnostics {
-    tokio::time::timeout(within + DEADLINE_GRACE_PERIOD, delete).await.unwrap_or_else(|_| {
+    tokio::time::timeout(time_limit + DEADLINE_GRACE_PERIOD, delete).await.unwrap_or_else(|_| {
         let detail = format!(
             "The delete did not finish within timeouts.delete ({}). A server accepts connections but does not complete a step, as when its disk \
              hangs. The member may already be out of the cluster. Repair server {server} or power it off, and run the same Terraform command again: a \
              server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
-            humantime::format_duration(within)
+            humantime::format_duration(time_limit)
         );
         Diagnostics::from(delete_error(kind, server, detail)).with_default_code(RefusalCode::DeleteTimedOut.into())
     })
 }
 
-/// The code for the text of [`error_message`].
-pub fn error_code(obstacle: &RemoveMemberError<RemovalStepError>) -> &'static str {
-    match obstacle {
+/// The diagnostic code for the message of [`error_message`].
+pub fn error_code(error: &RemoveMemberError<RemovalStepError>) -> &'static str {
+    match error {
         RemoveMemberError::StepFailed(
             RemovalStepError::MountBlocksDeletion(_) | RemovalStepError::MountPointInsideData(_),
         ) => RefusalCode::ServerHasMounts.into(),
@@ -170,7 +175,7 @@ pub fn error_code(obstacle: &RemoveMemberError<RemovalStepError>) -> &'static st
     }
 }
 
-/// Says why a member did not leave, and what to do.
+/// The message that explains why a member was not removed, and what to do.
 pub fn error_message(obstacle: &RemoveMemberError<RemovalStepError>) -> String {
     let turn = |error: &dyn std::fmt::Display| {
         format!("This step changed nothing: {error}. Try again, or raise timeouts.delete.")

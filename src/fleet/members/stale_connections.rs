@@ -1,8 +1,10 @@
-//! Connections between members whose far end has gone silent are closed, so that etcd dials again instead of believing in them for minutes.
+//! Closes connections between members whose far end has gone silent, so that etcd dials again instead of waiting on
+//! them for minutes.
 //!
-//! And the other way round: a peer that etcd believes lost though it is connected is dialled again. A message that found no stream goes over a
-//! connection of its own (`rafthttp/pipeline.go`). If that one fails when the streams are long back, etcd counts the peer as lost for as long
-//! as they live: in `etcd_network_active_peers`, and where it is asked to change the member list (`ActiveSince`).
+//! It also makes etcd redial a peer that etcd counts as lost although it is connected. A message that found no stream
+//! goes over a connection of its own (`rafthttp/pipeline.go`). If that one fails long after the streams are back, etcd
+//! counts the peer as lost for as long as they live: in `etcd_network_active_peers`, and when it checks a change of the
+//! member list (`ActiveSince`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,33 +25,33 @@ use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Fragment, Host, RunError, Script};
 
-/// How long a server may take to answer.
+/// How long a server may take to respond.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member may take to say whom it has lost; others wait for that.
+/// How long a member may take to report which peers it has lost. It is short, since other steps wait for it.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
 const CLOSE_CONNECTIONS_SCRIPT: Fragment = Fragment::commands(
     include_str!("stale_connections.sh"),
     &[DNS_LOOKUP_FUNCTIONS, IS_SILENT_AWK_FUNCTIONS],
 );
 
-/// Where each server's etcd dials members which it says that it has lost.
+/// For each server, the endpoints of the peers that its etcd reports as lost.
 pub type LostPeersByServer = BTreeMap<String, Vec<Endpoint>>;
 
-/// The servers of a cluster, and whose connections are looked at there.
+/// Closes stale peer connections on a cluster's servers.
 pub struct StaleConnectionCloser<'a> {
     pub connections: &'a Connections,
     pub servers: &'a BTreeMap<String, ServerModel>,
     /// The unit that runs etcd.
     pub unit_name: &'a str,
     pub peer_ports: &'a BTreeSet<u16>,
-    /// How long a connection may receive nothing.
+    /// How long a connection may receive nothing before it counts as stale.
     pub idle_timeout_ms: u32,
 }
 
 impl StaleConnectionCloser<'_> {
-    /// On all servers: closes connections between members on which the far end acknowledges nothing, and those on which nothing comes; one
-    /// that carries anything stays, a snapshot on its way too. But of the two streams on which a peer is heard that counts as lost one is dialled again.
-    /// Left in the middle when Terraform asks to stop.
+    /// On all servers, closes the connections between members on which the far end acknowledges nothing or sends
+    /// nothing. One that carries data stays, including a snapshot transfer. For a peer that counts as `lost`, one of
+    /// the two streams from it is closed anyway, so that it is dialed again. Returns early if Terraform stops the run.
     pub async fn close_all_unless_stopped(&self, lost: impl Future<Output = LostPeersByServer>) {
         tokio::select! {
             () = async { self.close_on_all_servers(&lost.await).await } => {}
@@ -77,8 +79,9 @@ impl StaleConnectionCloser<'_> {
         }
     }
 
-    /// Closes them on one server, and all that are dialed to the peer that is `dead`. Returns the far ends of the closed connections. A server that was
-    /// reached before and is cut off now is not waited for: it takes 45 s to show.
+    /// Closes the stale connections on one server, and all connections to the peer that is `dead`. Returns the far ends
+    /// of the closed connections. It does not wait for a server that was cut off after it connected, since that takes
+    /// 45 s to show.
     pub async fn close_on_server(
         &self,
         host: &Host,
@@ -100,7 +103,8 @@ impl StaleConnectionCloser<'_> {
     }
 }
 
-/// The same for a cluster whose members can be asked.
+/// Closes the stale peer connections on all servers of an etcd cluster. With a client, it first queries which peers the
+/// members count as lost.
 pub async fn close_in_cluster(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -123,7 +127,7 @@ pub async fn close_in_cluster(
     stale.close_all_unless_stopped(lost).await;
 }
 
-/// The peers that the members report as lost. Members that don't answer are left out.
+/// The peers that the members report as lost. Members that don't respond are left out.
 async fn query_lost_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
     let all: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let lists = all.iter().map(|name| async move {
@@ -139,11 +143,11 @@ async fn query_lost_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> 
         &etcd_client.servers_by_member_id(&members),
     );
     let addresses = lost.into_iter().map(|(from, lost)| {
-        let dialled = lost
+        let dialed = lost
             .iter()
             .filter_map(|to| topology.peer_endpoint_from(&from, to).ok())
             .collect();
-        (from, dialled)
+        (from, dialed)
     });
     addresses.collect()
 }

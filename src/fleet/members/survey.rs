@@ -1,4 +1,4 @@
-//! The cluster as its members see it, asked all at once.
+//! A survey queries all members at once, to learn the cluster's leader, member list and health.
 //!
 #![doc = include_str!("survey.md")]
 
@@ -19,36 +19,38 @@ use crate::etcd::lock::VoterServers;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::etcd::version::Version;
 
-/// How long a member or its server may take to answer.
+/// How long a member or its server may take to respond.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A cluster with a leader and a confirmed member list, as surveyed for one member, the "own" one.
 pub struct Survey {
-    /// One that answers, not this member's own if another one does.
+    /// The API of a responding voter; if possible not of the member that the survey is for.
     pub api: MemberApi,
     pub members: Vec<Member>,
     /// The names of the servers by the IDs of their members.
     pub servers_by_member_id: BTreeMap<u64, String>,
-    /// The same for the decisions.
+    /// The member list with each member's server and health, in the form that the decisions in `core` take.
     pub member_list: MemberList,
     pub leader_id: u64,
-    /// The leader, if it answers.
+    /// The leader's API, if the leader responds.
     pub leader_api: Option<MemberApi>,
-    /// The members that answer and follow the leader, by their IDs.
+    /// The statuses of the members that respond and follow the leader, by member ID.
     pub healthy_statuses: BTreeMap<u64, Status>,
-    /// The same with their servers and APIs.
+    /// The server, API and status of each member that responds and follows the leader.
     pub healthy_members: Vec<(String, MemberApi, Status)>,
-    /// The voters among them, this member's own as the last.
+    /// The APIs of the responding voters. That of the member that the survey is for comes last.
     pub voter_apis: Vec<MemberApi>,
-    /// Whether this member's own is among them.
+    /// Whether `voter_apis` includes the member that the survey is for.
     own_member_is_responding_voter: bool,
-    /// The servers that answer as the member of another one, and the IDs that they answer with. They don't count as members.
+    /// The servers that respond as the member of another server, with the member IDs that they report. They don't count
+    /// as members.
     pub servers_with_copied_data: BTreeMap<String, u64>,
-    /// The servers of the voters, as far as they are reached.
+    /// The voters' reachable servers, which hold the cluster's lock during an alarm.
     pub voter_servers: VoterServers,
 }
 
 impl Survey {
-    /// The voters without this member's own.
+    /// The APIs of the responding voters, except the member that the survey is for.
     pub fn other_voter_apis(&self) -> &[MemberApi] {
         &self.voter_apis[..self.voter_apis.len() - usize::from(self.own_member_is_responding_voter)]
     }
@@ -70,7 +72,7 @@ impl Survey {
     }
 }
 
-/// The server that a member's peer URL has by its name in the cluster's domain.
+/// The server name in a member's peer URL, if the URL's host is a stable name in the cluster's domain.
 pub(super) fn server_name_from_peer_url<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
     let rest = format!(".{domain}:");
     let stable = one.peer_urls.iter().find_map(|url| Some(url.split_once(&rest)?.0));
@@ -91,7 +93,8 @@ fn member_list_entries(
         MemberListEntry {
             id: one.id,
             server_is_in_state: name.is_some(),
-            // Of a server that the state does not know too: it came with an apply that failed for this member.
+            // This includes a server that the state does not know: it was added by an apply that failed for this
+            // member.
             server: name.or_else(|| by_url.map(str::to_owned)),
             has_foreign_peer_url: by_url.is_none() && etcd_client.dials_by_name(),
             is_voter: !one.is_learner,
@@ -103,8 +106,9 @@ fn member_list_entries(
     members.iter().map(entry).collect()
 }
 
-/// Members that can't be asked, because the state does not have their servers, and that all others are connected with. A state may be from before
-/// they came: that of a deposed object, or of a member whose updates failed.
+/// The IDs of members that can't be queried, because the state lacks their servers, but to which all healthy members
+/// are connected. A state may be older than those members: that of a deposed object, or of a member whose updates
+/// failed.
 async fn connected_members_without_server(
     etcd_client: &EtcdClient<'_>,
     members: &[Member],
@@ -116,14 +120,14 @@ async fn connected_members_without_server(
     if unknown.is_empty() {
         return unknown;
     }
-    let asked: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
-    let active = active_peers_by_member(&etcd_client.metrics_by_server(&asked, QUERY_TIMEOUT).await);
+    let queried: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
+    let active = active_peers_by_member(&etcd_client.metrics_by_server(&queried, QUERY_TIMEOUT).await);
     unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
     unknown
 }
 
-/// Asks all members of the cluster; `None` if none of them answers as one that has a leader.
-/// The survey is for the member on `server`, or with an empty name for none of them.
+/// Queries all members of the cluster. `None` if no voter with a leader responds, or no member list has a majority. The
+/// survey is for the member on `server`, or for no member if that is empty.
 pub async fn survey_for_member(
     etcd_client: &EtcdClient<'_>,
     server: &str,
@@ -131,10 +135,10 @@ pub async fn survey_for_member(
     topology: &Topology,
 ) -> Option<Survey> {
     let voter_servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let mut answers = etcd_client.query_statuses(&voter_servers, QUERY_TIMEOUT).await;
-    answers.retain(|(_, _, status)| status.has_leader());
+    let mut responses = etcd_client.query_statuses(&voter_servers, QUERY_TIMEOUT).await;
+    responses.retain(|(_, _, status)| status.has_leader());
     // A member's own list may be old; one that a quorum confirms is not.
-    let mut voter_apis: Vec<_> = answers
+    let mut voter_apis: Vec<_> = responses
         .iter()
         .filter(|(_, _, status)| is_voter_with_leader(status))
         .cloned()
@@ -145,7 +149,7 @@ pub async fn survey_for_member(
     let (_, api, status) = &voter_apis[at];
     let servers_by_member_id = etcd_client.servers_by_member_id(&members);
     let leader_id = status.leader_id;
-    let (servers_with_copied_data, own_answers): (Vec<_>, Vec<_>) = answers
+    let (servers_with_copied_data, own_answers): (Vec<_>, Vec<_>) = responses
         .iter()
         .cloned()
         .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_some());
@@ -175,7 +179,7 @@ pub async fn survey_for_member(
         .iter()
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
-        // One that was not adopted yet, and is down, is known by its ID alone.
+        // A member that was not adopted yet, and is down, is known by its ID alone.
         .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id));
     let listed = members.iter().filter(|one| !one.is_learner);
     let hosts = listed.clone().filter_map(|one| servers_by_member_id.get(&one.id));
@@ -212,8 +216,9 @@ pub async fn survey_for_member(
     })
 }
 
-/// The member list that a quorum confirms, with a voter that gives it. A compromised member can say anything, and keep others from an answer. So
-/// all voters are asked, and most of them have to give this list. If they disagree, it may have changed meanwhile, and they are asked again.
+/// The member list that a quorum confirms, with the index of a voter that reports it. A compromised member can report
+/// anything, and keep others from responding. So all voters are queried, and a majority of them has to report this
+/// list. If they disagree, the list may have just changed, and they are queried again.
 async fn query_majority_member_list(
     etcd_client: &EtcdClient<'_>,
     voters: &[(String, MemberApi, Status)],
@@ -223,7 +228,7 @@ async fn query_majority_member_list(
         if again > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let asked = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
+        let queried = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
             api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             let leader_id = match again {
                 0 => status.leader_id,
@@ -241,15 +246,15 @@ async fn query_majority_member_list(
                 },
             ))
         });
-        let mut asked: FuturesUnordered<_> = asked.collect();
-        let mut answers: BTreeMap<usize, VoterResponse> = BTreeMap::new();
-        while let Some(answer) = asked.next().await {
-            answers.extend(answer);
-            if let Some(at) = find_majority_response(&answers, voters.len()) {
-                return answers.remove(&at).map(|answer| (at, answer.members));
+        let mut queried: FuturesUnordered<_> = queried.collect();
+        let mut responses: BTreeMap<usize, VoterResponse> = BTreeMap::new();
+        while let Some(response) = queried.next().await {
+            responses.extend(response);
+            if let Some(at) = find_majority_response(&responses, voters.len()) {
+                return responses.remove(&at).map(|response| (at, response.members));
             }
         }
-        if answers.values().all(|answer| answer.has_copied_data) {
+        if responses.values().all(|response| response.has_copied_data) {
             return None;
         }
     }
@@ -257,9 +262,9 @@ async fn query_majority_member_list(
     None
 }
 
-/// How long they have between two tries.
+/// The pause before the voters are queried again for their member lists.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How often all are asked if no list has a majority.
+/// How many times the voters are queried while no member list has a majority.
 const MAX_LIST_ATTEMPTS: usize = 3;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The cluster's lock, which a member's turn has, and why it may not be had.
+//! Takes the cluster's lock for a member's turn, and explains why a member did not get its turn.
 
 use std::sync::LazyLock;
 
@@ -14,13 +14,13 @@ use crate::etcd::api::Alarm;
 use crate::etcd::lock::{Lock, LockError};
 use crate::fleet::servers::connections::ConnectionError;
 
-/// Why it is not this member's turn.
+/// Why a member did not get its turn to change the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
-    /// Other members of this run took all the time.
+    /// The timeout passed while other members of this run had their turns.
     #[error(transparent)]
     TimedOut(#[from] TurnTimeout),
-    /// The member of this server kept the turn, and did not come up.
+    /// The member on this server kept the turn, and did not become healthy.
     #[error(
         "it waited for the member of {0}, which has not become healthy. Fix the error that is reported for {0}, and apply again"
     )]
@@ -28,7 +28,8 @@ pub enum TurnError {
     /// Another process has the cluster's lock, or it can't be taken.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The data of members differ, and one of them would be disturbed that may have the right ones.
+    /// The CORRUPT alarm is raised for other members, so the member that would be disturbed may be one with the right
+    /// data.
     #[error(
         "the alarm CORRUPT is raised: the data of the members on {corrupt_servers} differs from the data of the other members. The majority probably has the right \
          data, but that is not certain. So first save a copy of the database (member/snap/db) of the members that differ. Replace those members \
@@ -39,7 +40,7 @@ pub enum TurnError {
         corrupt_servers: String,
         distribution: Distribution,
     },
-    /// The same, and etcd can't tell which member is right.
+    /// The CORRUPT alarm is raised, and etcd can't tell which member has the wrong data.
     #[error(
         "the alarm CORRUPT is raised, for no member in particular. The members hold different data, no majority agrees, and etcd can't tell which member \
          is right. Find out which member has the right data ({} endpoint hashkv, on each server). Then disarm the alarm ({}). Replace the \
@@ -54,7 +55,7 @@ pub enum TurnError {
 }
 
 impl TurnError {
-    /// Why the turn did not come in time in this run.
+    /// The error for a turn that did not come in time. It names the member that held up this run, if there is one.
     pub fn timed_out(session: &Session) -> Self {
         session
             .member_failures
@@ -62,7 +63,7 @@ impl TurnError {
             .map_or(Self::TimedOut(TurnTimeout), Self::BlockedByUnhealthyMember)
     }
 
-    /// A further sentence, if more time may help.
+    /// A sentence to append to the error if a longer timeout may help, and else an empty string.
     pub fn longer_timeout_advice(&self) -> &'static str {
         match self {
             Self::TimedOut(_) | Self::Lock(_) => ". A higher value in `timeouts` lets the next apply wait longer",
@@ -71,10 +72,10 @@ impl TurnError {
     }
 }
 
-/// The turn of a member of etcd.
+/// An etcd member's turn to change the cluster, which includes the cluster's lock.
 pub type Turn = turn::Turn<Lock>;
 
-/// The name of this process, for others that wait for it.
+/// The description of this process as the lock's holder, which other runs show while they wait.
 static LOCK_HOLDER_NAME: LazyLock<String> = LazyLock::new(|| {
     let host = gethostname::gethostname();
     format!(
@@ -95,10 +96,11 @@ impl turn::ClusterLock for Lock {
     }
 }
 
-/// Takes the lock in the cluster, which keeps other processes away. If another process has it, this waits until the deadline.
+/// Takes the cluster's lock, which excludes other processes. If another process has it, this waits until the deadline.
 ///
 /// # Errors
-/// [`TurnError`], if the lock can't be taken, or members' data differ.
+///
+/// [`TurnError`], if the lock can't be taken, or the members' data differs.
 pub async fn take_cluster_lock(survey: &Survey, deadline: Instant, kind: Distribution) -> Result<Lock, TurnError> {
     let key = format!("terraform-provider-etcd/{}/lock", survey.voter_servers.cluster_name);
     let lock = Lock::acquire(
@@ -118,7 +120,8 @@ pub async fn take_cluster_lock(survey: &Survey, deadline: Instant, kind: Distrib
     Ok(lock)
 }
 
-/// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
+/// Refuses to change a member while the CORRUPT alarm is raised for other members only. It is unknown which data is
+/// right, so members without the alarm are not touched.
 async fn check_corrupt_alarm_allows_change(survey: &Survey, distribution: Distribution) -> Result<(), TurnError> {
     let alarms = survey.api.alarms(QUERY_TIMEOUT).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);

@@ -1,4 +1,5 @@
-//! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists their codes.
+//! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists
+//! their codes.
 
 use super::closed_ports::{self, ClosedPeerPort};
 use crate::config::distribution::Distribution;
@@ -9,7 +10,7 @@ use crate::etcd::reconnect::ReconnectFailure;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The way out of a state that is older than its cluster.
+/// The advice for a Terraform state that is older than its cluster.
 pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
     state that is older than the cluster\" in the guide \"Disaster recovery\".";
 

@@ -1,6 +1,8 @@
-//! Whether a write passes. Heartbeats and reads are small, and have a stream of their own, so they can pass while the log's entries do not.
+//! Tests whether a cluster commits writes. Heartbeats and reads are small, and have a stream of their own, so they can
+//! get through while log entries do not.
 //!
-//! The probe is the request for the alarms: it is an entry in the log, changes no revision, and passes while an alarm is raised.
+//! The probe is the request that lists the alarms: it is an entry in the log, changes no revision, and succeeds while
+//! an alarm is raised.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -13,50 +15,52 @@ use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::{Alarm, ApiError, MemberApi};
 
-/// Why a probe did not pass.
+/// Why a write probe did not succeed.
 #[derive(Debug)]
 pub enum WriteProbeError {
-    /// A quorum confirms reads, and commits no entry.
+    /// A quorum confirms reads, but commits no log entry.
     WritesStalled,
     /// A read failed too: there is no quorum, or this member is behind.
     ReadFailedToo(ApiError),
-    /// The member did not take the request, as a learner doesn't. That says nothing about the log.
+    /// The member rejected the request, as a learner does. That proves nothing about writes.
     RequestRejected,
 }
 
-/// Returns the alarms that are raised, by member ID.
+/// Tests that a write commits, by listing the alarms through the log. Returns the raised alarms, by member ID.
 ///
 /// # Errors
-/// [`WriteProbeError`], after `within` at the latest.
-pub async fn probe_write(api: &MemberApi, within: Duration) -> Result<BTreeSet<(u64, Alarm)>, WriteProbeError> {
-    write_with_confirming_retry(|left| api.alarms(left), |left| api.confirm_quorum(left), within).await
+///
+/// [`WriteProbeError`], at the latest when the timeout passes.
+pub async fn probe_write(api: &MemberApi, time_limit: Duration) -> Result<BTreeSet<(u64, Alarm)>, WriteProbeError> {
+    write_with_confirming_retry(|left| api.alarms(left), |left| api.confirm_quorum(left), time_limit).await
 }
 
-/// A late write proves nothing: etcd drops one that meets a change of leader, and a follower may be behind. So a read and another write follow it.
-/// That read waits for a leader, and until this member has applied all that is committed.
+/// Makes a write and, if it is slow, a read and a second write. One timed-out write proves no stall: etcd drops a write
+/// during a change of leader, and a follower may be behind. The read waits for a leader, and until this member has
+/// applied all that is committed.
 async fn write_with_confirming_retry<T, W, R>(
     write: impl Fn(Duration) -> W,
     read: impl Fn(Duration) -> R,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<T, WriteProbeError>
 where
     W: Future<Output = Result<T, ApiError>>,
     R: Future<Output = Result<(), ApiError>>,
 {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + time_limit;
     let left = || deadline.saturating_duration_since(Instant::now());
     let failure = |error| match error {
         ApiError::Timeout { .. } => WriteProbeError::WritesStalled,
         _ => WriteProbeError::RequestRejected,
     };
     let mut second = pin!(async {
-        sleep(within / 2).await;
+        sleep(time_limit / 2).await;
         read(left()).await.map_err(WriteProbeError::ReadFailedToo)?;
         write(left()).await.map_err(failure)
     });
     tokio::select! {
         biased;
-        first = write(within) => match first.map_err(failure) {
+        first = write(time_limit) => match first.map_err(failure) {
             Err(WriteProbeError::WritesStalled) => second.await,
             outcome => outcome,
         },
@@ -64,11 +68,13 @@ where
     }
 }
 
-/// The probe of a refresh. It runs beside the first questions to a member, so it costs no round trip to a server.
+/// The write probe of a refresh. It runs in parallel with the first queries to a member, so it costs no extra round
+/// trip.
 pub struct BackgroundWriteProbe(AbortOnDropHandle<Option<WriteProbeError>>);
 
 impl BackgroundWriteProbe {
-    /// `None` if this run has begun one for the cluster already. The member that is connected first is the nearest, and has time to spare.
+    /// Starts the write probe through this member. `None` if this run has already started one for the cluster. The
+    /// member that is connected first is the nearest, and has time to spare.
     pub fn start_once_per_run(session: &Session, api: &MemberApi) -> Option<Self> {
         session.once_per_run.should_report("write probe").then(|| {
             let api = api.clone();
@@ -77,7 +83,7 @@ impl BackgroundWriteProbe {
         })
     }
 
-    /// Waits for the probe. `None` if it passed.
+    /// Waits for the probe, and returns its error. `None` if the write succeeded.
     pub async fn wait_for_error(self) -> Option<WriteProbeError> {
         self.0.await.ok().flatten()
     }
@@ -93,15 +99,15 @@ mod tests {
     const NEVER_RESPONDS_MS: u64 = 60_000;
 
     async fn respond_after(ms: u64, waited: Duration) -> Result<(), ApiError> {
-        let answer = tokio::time::timeout(waited, sleep(Duration::from_millis(ms))).await;
-        answer.map_err(|_| ApiError::Timeout {
+        let response = tokio::time::timeout(waited, sleep(Duration::from_millis(ms))).await;
+        response.map_err(|_| ApiError::Timeout {
             member: "a1".to_owned(),
             call: "any".to_owned(),
             waited,
         })
     }
 
-    /// The outcome and its time, if the two writes and the read take so many ms.
+    /// Runs a probe whose two writes and one read take these many ms. Returns its outcome and how many ms it took.
     async fn simulate_probe(writes: [u64; 2], read: u64) -> (Result<(), WriteProbeError>, u128) {
         let (began, sent) = (Instant::now(), Cell::new(0));
         let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);

@@ -1,4 +1,4 @@
-//! The file of a run's notes: a line of JSON for each, in a private temporary folder.
+//! The file of a run's notes: one line of JSON for each, in a private temporary directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -12,17 +12,18 @@ use crate::ambient::clock;
 use crate::core::membership::rebootstrap::PlannedCluster;
 use crate::host::platform;
 
-/// How long a plan may take at most. Notes that are older are deleted.
+/// How long a run's notes are kept, and so the longest that a plan may take. Older files are deleted.
 const MAX_NOTES_AGE: Duration = Duration::from_secs(60 * 60);
 
-/// What a plan does with a subject, or that the apply has done it.
+/// What a note records about its subject: that a plan deletes it, that a plan creates or keeps it, or that the apply
+/// has done so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PlanEvent {
-    /// A plan deletes it.
+    /// A plan deletes the subject.
     Goes,
-    /// A plan creates or keeps it.
+    /// A plan creates or keeps the subject.
     Comes,
-    /// It was deleted or created, so the notes before no longer count.
+    /// The subject was deleted or created, so earlier notes on it no longer count.
     Done,
 }
 
@@ -32,35 +33,37 @@ impl PlanEvent {
     }
 }
 
-/// What a note is about.
+/// The resource or fact that a run note is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum NoteSubject {
-    /// A new or founded cluster of this type of block. Notes on clusters that share a server are about the same subject.
+    /// A new or bootstrapped cluster of this resource type. Notes on clusters that share a server are about the same
+    /// subject.
     Cluster {
         #[serde(rename = "block")]
         resource_type: String,
         cluster: PlannedCluster,
     },
     ClusterWithToken(String),
-    /// Terraform does not tell which object a create replaces, so a cluster's successor is known only by its name.
+    /// A cluster that replaces the one with this name. Terraform does not reveal which object a create replaces, so a
+    /// successor is known only by its name.
     SuccessorOfCluster(String),
-    /// The delete of anything that a cluster stores.
+    /// The planned delete of any resource that belongs to a cluster.
     DeleteInCluster,
-    /// A key, a user, a role or access control.
+    /// A key, a user, a role or the authentication setting in a cluster.
     Stored {
         kind: String,
         #[serde(rename = "token")]
         cluster_token: String,
         name: String,
     },
-    /// A thing that an import may have put at two addresses, by its name in [`crate::fleet::newest_objects`].
+    /// A resource that an import may have put at two addresses, by its key in [`crate::fleet::newest_objects`].
     Twins {
         #[serde(rename = "thing")]
         resource_key: String,
         #[serde(rename = "imported_stays")]
         imported_object_is_kept: bool,
     },
-    /// An object of Terraform's, by its identity.
+    /// A Terraform object, by its ID.
     Object(String),
     NewServer(String),
     Refresh,
@@ -80,7 +83,8 @@ impl NoteSubject {
         }
     }
 
-    /// Clusters that share a server are done one by one.
+    /// The name of the cluster, if the subject is one. It distinguishes clusters that share a server, which are
+    /// finished one by one.
     fn cluster_name(&self) -> Option<&str> {
         match self {
             Self::Cluster { cluster, .. } => Some(&cluster.name),
@@ -88,7 +92,7 @@ impl NoteSubject {
         }
     }
 
-    /// A text that the line of each note on this subject has.
+    /// A text that every line with a note on this subject contains, to filter lines before they are parsed.
     fn search_text(&self) -> String {
         match self {
             Self::Cluster { resource_type, .. } => resource_type.clone(),
@@ -101,14 +105,14 @@ impl NoteSubject {
 struct RunNote {
     #[serde(rename = "process")]
     process_id: u32,
-    /// Whether the process had refreshed resources.
+    /// Whether the process that wrote the note had refreshed resources.
     #[serde(rename = "refreshed")]
     had_refreshed: bool,
     subject: NoteSubject,
     event: PlanEvent,
 }
 
-/// A file that all processes of one run of Terraform add to.
+/// The file to which all provider processes of one Terraform run append their notes.
 #[derive(Debug)]
 pub(super) struct NotesFile {
     path: PathBuf,
@@ -118,28 +122,29 @@ pub(super) struct NotesFile {
 }
 
 impl NotesFile {
-    /// Those of the run that this process belongs to. `None` if the system does not tell, or has no private folder for them.
+    /// The notes file of the run that this process belongs to. `None` if the parent process is unknown, or there is no
+    /// private directory for the file.
     #[must_use]
     pub(super) fn for_current_run() -> Option<Self> {
-        let folder = platform::private_temporary_folder("terraform-provider-etcd")
+        let dir = platform::private_temporary_folder("terraform-provider-etcd")
             .inspect_err(|error| tracing::warn!(%error, "no private directory: plans of other aliases are not known"))
             .ok()?;
-        delete_expired_files(&folder);
+        delete_expired_files(&dir);
         Some(Self {
-            path: folder.join(format!("{}.plans", platform::parent()?)),
+            path: dir.join(format!("{}.plans", platform::parent()?)),
             process_id: std::process::id(),
             has_refreshed: AtomicBool::new(false),
         })
     }
 
-    /// The name of this run.
+    /// The ID of this run, which is the file's name without its extension.
     pub(super) fn run_id(&self) -> Option<&str> {
         self.path.file_stem()?.to_str()
     }
 
-    /// The last event that any process of a run on this machine has noted for this.
+    /// The last event that any process of the given run on this machine has recorded for the subject.
     pub(super) fn last_event_in_run(&self, run: &str, subject: &NoteSubject) -> Option<PlanEvent> {
-        // The name comes from a saved plan, and must not lead out of the folder.
+        // The run's ID comes from a saved plan, and must not lead out of the directory.
         let is_name = run.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let file = is_name.then(|| self.path.with_file_name(format!("{run}.plans")))?;
         let text = fs::read_to_string(file).ok()?;
@@ -174,7 +179,7 @@ impl NotesFile {
         file.write_all(line.as_bytes())
     }
 
-    /// The subject, as each other process has it that plans the opposite.
+    /// The matching subjects of other processes that plan the opposite of `event`, and have not finished it.
     pub(super) fn find_opposite_plans(&self, subject: &NoteSubject, event: PlanEvent) -> Vec<NoteSubject> {
         let opposite = match event {
             PlanEvent::Goes => PlanEvent::Comes,
@@ -188,7 +193,8 @@ impl NotesFile {
                 _ => open.push(note),
             }
         }
-        // Before the plan of `terraform destroy`, which refreshes nothing, another process refreshes all and makes a normal plan. That is no other alias.
+        // Before the plan of `terraform destroy`, which refreshes nothing, another process refreshes all and makes a
+        // normal plan. That is no other alias.
         let refreshed = self.has_refreshed.load(Ordering::Relaxed);
         let is_before = |note: &RunNote| event == PlanEvent::Goes && note.had_refreshed && !refreshed;
         let others = open
@@ -198,7 +204,8 @@ impl NotesFile {
     }
 }
 
-/// A run has several notes for each key, user and role, so only the lines that may fit are parsed.
+/// Parses the notes on `subject` in a file's text. Only lines that may match are parsed, since a run has several notes
+/// for each key, user and role.
 fn notes_about<'a>(text: &'a str, subject: &'a NoteSubject) -> impl Iterator<Item = RunNote> + 'a {
     let mark = subject.search_text();
     text.lines()
@@ -207,9 +214,9 @@ fn notes_about<'a>(text: &'a str, subject: &'a NoteSubject) -> impl Iterator<Ite
         .filter(move |note| note.subject.matches(subject))
 }
 
-fn delete_expired_files(folder: &Path) {
+fn delete_expired_files(dir: &Path) {
     let now = clock::system_time();
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
     for file in files {
         let changed = file.metadata().and_then(|about| about.modified()).ok();
         if changed.is_some_and(|changed| now.duration_since(changed).is_ok_and(|age| age > MAX_NOTES_AGE)) {
@@ -222,9 +229,9 @@ fn delete_expired_files(folder: &Path) {
 mod tests {
     use super::*;
 
-    fn notes_file_in(folder: &Path, process_id: u32, refreshed: bool) -> NotesFile {
+    fn notes_file_in(dir: &Path, process_id: u32, refreshed: bool) -> NotesFile {
         NotesFile {
-            path: folder.join("1.plans"),
+            path: dir.join("1.plans"),
             process_id,
             has_refreshed: AtomicBool::new(refreshed),
         }
@@ -241,9 +248,9 @@ mod tests {
 
     #[test]
     fn one_alias_learns_what_another_one_deletes() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let add = |(process, refreshed), event, subject: &NoteSubject| {
-            let notes = notes_file_in(folder.path(), process, refreshed);
+            let notes = notes_file_in(dir.path(), process, refreshed);
             notes.append(subject, event).unwrap();
             notes.find_opposite_plans(subject, event)
         };
@@ -282,16 +289,16 @@ mod tests {
 
     #[test]
     fn the_run_of_a_saved_plan_reads_the_notes_of_the_plan() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (plan, token) = (
-            notes_file_in(folder.path(), 1, true),
+            notes_file_in(dir.path(), 1, true),
             NoteSubject::ClusterWithToken("t".to_owned()),
         );
         plan.append(&NoteSubject::Refresh, PlanEvent::Done).unwrap();
         plan.append(&token, PlanEvent::Goes).unwrap();
         let apply = NotesFile {
-            path: folder.path().join("2.plans"),
-            ..notes_file_in(folder.path(), 2, false)
+            path: dir.path().join("2.plans"),
+            ..notes_file_in(dir.path(), 2, false)
         };
         assert!(apply.no_process_has_refreshed() && !plan.no_process_has_refreshed());
         assert_eq!(apply.last_event_in_run("1", &token), Some(PlanEvent::Goes));

@@ -6,7 +6,8 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::etcd::{etcdctl_wrapper, reconnect};
 use crate::host::{Fragment, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
-/// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
+/// The shell functions `whole_line FILE` and `names_another FILE TOKEN`, which read the cluster token in a file and
+/// compare it.
 pub const TOKEN_FUNCTIONS: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
 pub const AWAIT_START_FUNCTIONS: Fragment = Fragment::functions(include_str!("await_start.sh"), &[HAS_WAL_FUNCTION]);
 pub const PROCESS_FILE_FUNCTION: Fragment =
@@ -48,7 +49,8 @@ mod tests {
     use super::*;
     use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, Script};
 
-    /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
+    /// A process of the member's user waits until root has reached the first file. Then it swaps the directory for a
+    /// symbolic link to `/var/lib/other`.
     const SYMLINK_RACE_SCRIPT: &str = r#"
         mount -t tmpfs -o mode=755 tmpfs /var/lib
         cd /var/lib
@@ -80,13 +82,13 @@ mod tests {
             ("delete_data /var/lib/above/data nobody", ""),
             ("put_data_aside main /var/lib/above/data nobody 1", "data.removed-1\n"),
         ] {
-            // If others can write to the folder above, the scripts take another way.
+            // If others can write to the parent directory, the scripts use another method.
             for mode in ["755", "777"] {
                 let mut command = Command::new("unshare");
                 command.args(["--mount", "--propagation", "private", "sh", "-euc", &script]);
                 let output = command.env("step", step).env("mode", mode).output().expect("it runs");
-                let said = String::from_utf8_lossy(&output.stdout);
-                assert_eq!(said, format!("{left}3000\n"), "{step}, {mode}: {output:?}");
+                let reported = String::from_utf8_lossy(&output.stdout);
+                assert_eq!(reported, format!("{left}3000\n"), "{step}, {mode}: {output:?}");
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Whether a public address leads to the member that it is for. The machine may not have it on an interface, and the provider may log in by
-//! another way: then only another server can tell, by the certificate that is shown there.
+//! Checks whether a public address leads to the member that it is for. The machine may not have that address on an
+//! interface, and the provider may log in by another route: then only another server can check it, by the certificate
+//! that is presented there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,27 +16,28 @@ use crate::core::topology::{DialResult, Topology};
 use crate::etcd::member_probe::identify_member_at;
 use crate::host::Script;
 
-/// How long opening a connection may take, in seconds, and how long the handshake may.
+/// How long opening a connection to a peer port may take.
 const DIAL_TIMEOUT_SECONDS: u64 = 5;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cluster whose members are looked for.
+/// Identifies which of a cluster's members responds at an address, by its peer certificate.
 pub struct MemberIdentifier<'a> {
     pub connections: &'a Connections,
-    /// The servers as they are to be.
+    /// The desired servers.
     pub servers: &'a BTreeMap<String, ServerModel>,
-    /// The servers that connect, and the addresses that they connect to.
+    /// The topology, which determines the address at which each server dials another.
     pub topology: &'a Topology,
-    /// The authority of the certificates that members show to peers.
+    /// The CA of the certificates that members present to peers.
     pub peer_ca_pem: &'a str,
-    /// Names that the certificate of one member alone is for, and its server.
+    /// Maps each name that only one member's certificate has to that member's server.
     pub servers_by_certificate_name: BTreeMap<String, String>,
-    /// The servers that were reached, and whether the member of each runs there.
+    /// The servers that were reached, and whether the member runs on each.
     pub is_running_by_reachable_server: BTreeMap<String, bool>,
 }
 
 impl MemberIdentifier<'_> {
-    /// Those of the servers `moved` at whose public address another server's member answers. Addresses that don't answer are not judged.
+    /// Finds the servers in `moved` at whose public address another server's member responds. An address that doesn't
+    /// respond is no error.
     pub async fn find_misdirected_addresses(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<LocationError>> {
         let runs = moved
             .iter()
@@ -64,8 +66,8 @@ impl MemberIdentifier<'_> {
             port: place.port(),
         };
         let script = dialing::add_dial_steps(Script::new("dialling a server"), &[target], DIAL_TIMEOUT_SECONDS, 1);
-        let dialled = dialing::parse_dial_results(&host.run_checked(&script).await.ok()?, DIAL_TIMEOUT_SECONDS);
-        if !matches!(dialled.get(name), Some(DialResult::Open(_))) {
+        let dialed = dialing::parse_dial_results(&host.run_checked(&script).await.ok()?, DIAL_TIMEOUT_SECONDS);
+        if !matches!(dialed.get(name), Some(DialResult::Open(_))) {
             return None;
         }
         let other = self
@@ -78,14 +80,15 @@ impl MemberIdentifier<'_> {
         ))
     }
 
-    /// The server whose member answers `viewer` at `place`. The port has to be known to be open: a silent one would hold up the SSH connection.
+    /// The server whose member responds when `viewer` connects to `place`. The port must be known to be open: one that
+    /// drops packets would hold up the SSH connection.
     pub async fn identify_server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
         let connected = self
             .connections
             .connect(self.servers.get(viewer)?, QUERY_TIMEOUT, false);
         let names: Vec<String> = self.servers_by_certificate_name.keys().cloned().collect();
-        let answers =
+        let responses =
             identify_member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUERY_TIMEOUT).await?;
-        self.servers_by_certificate_name.get(&answers).cloned()
+        self.servers_by_certificate_name.get(&responses).cloned()
     }
 }

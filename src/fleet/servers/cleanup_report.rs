@@ -1,4 +1,4 @@
-//! Decodes the answers of the two `clear.sh`, which take a cluster of etcd or k3s off a server.
+//! Parses what the two `clear.sh` report, which clean up a cluster of etcd or k3s from a server.
 
 use super::mounts;
 use crate::core::reconcile::cleanup::CleanupReport;

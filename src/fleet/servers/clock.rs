@@ -1,4 +1,4 @@
-//! A server whose clock is so far off that certificates are not valid there.
+//! Detects a server whose clock is so far off that certificates are not valid there.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::etcd::certificates::CLOCK_SKEW_ALLOWANCE;
 use crate::host::{ClockOffset, Host};
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The code of the refusal. A plan's warning has the same.
+/// The code of the refusal for a server's wrong clock. The plan's warning has the same code.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub enum ClockRefusalCode {
@@ -20,18 +20,20 @@ pub enum ClockRefusalCode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SevereClockSkew {
     server: String,
-    /// Its clock minus ours.
+    /// The server's clock minus that of the machine that runs Terraform.
     offset_ms: i64,
 }
 
 impl SevereClockSkew {
-    /// Costs a round trip only if the clock was far off when it was last read: a time service may have set it since.
+    /// Returns the server's clock skew if it makes certificates invalid there. It measures again, in a round trip, only
+    /// if the last reading was that far off: a time service may have set the clock since.
     pub async fn detect(host: &Host, server: &str) -> Option<Self> {
         Self::from_offset(server, host.clock_offset()?)?;
         Self::from_offset(server, Box::pin(host.measure_clock_offset()).await.ok()??)
     }
 
-    /// Whether a certificate that is issued now for this run has not begun on that server, or has ended there.
+    /// Returns the skew if, with this offset, a certificate issued for this run is not yet valid or already expired on
+    /// the server.
     fn from_offset(server: &str, offset: ClockOffset) -> Option<Self> {
         let borne = if offset.ms < 0 {
             CLOCK_SKEW_ALLOWANCE
@@ -58,19 +60,19 @@ impl fmt::Display for SevereClockSkew {
     }
 }
 
-/// The warning of a refresh, once for each server of the cluster with this token.
+/// A refresh's warning if the server's clock is far off, once for each server of the cluster with this token.
 pub async fn clock_skew_warning(
     connections: &Connections,
     token: &str,
     host: &Host,
     server: &str,
 ) -> Option<Diagnostic> {
-    let far_off = SevereClockSkew::detect(host, server).await?;
+    let clock_skew = SevereClockSkew::detect(host, server).await?;
     let is_first = connections
         .session(token)
         .once_per_run
         .should_report(&format!("clock of {server}"));
-    let clock_description = far_off.to_string();
+    let clock_description = clock_skew.to_string();
     is_first.then(|| {
         SharedWarning::ServerClockFarOff {
             server,

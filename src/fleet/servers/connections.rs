@@ -28,28 +28,30 @@ use crate::store::stores::Stores;
 #[derive(Default)]
 pub struct Connections {
     configured: RwLock<Option<Arc<ConfiguredState>>>,
-    /// Whether it was said that the configuration is not known yet.
+    /// Whether the warning was already given that the provider's configuration is not known yet.
     reported_unknown_config: AtomicBool,
-    /// By the token of each cluster. The plan of a new k3s cluster has none, and uses its name and addresses.
+    /// The shared state of each cluster, by its token. The plan of a new k3s cluster has no token, and uses its name
+    /// and addresses.
     coordination_by_token: Mutex<HashMap<String, ClusterCoordination>>,
     snapshot_stores: RwLock<Stores>,
 }
 
 struct ConfiguredState {
     ssh: SshConfig,
-    /// `None` while they are not known.
+    /// The CA keys in the provider's configuration. `None` while they are not known.
     ca_keys_by_cluster: Option<BTreeMap<String, CaKeysModel>>,
     hosts: Hosts,
     stop_token: CancellationToken,
-    /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
-    /// `etcd_cluster` asks for with it share a connection.
+    /// What is known of each server, by its target without a pinned key: so a server that `etcd_server` has just
+    /// reached without a pin and one that `etcd_cluster` requests with it share a connection.
     contacts: Mutex<HashMap<Target, ServerContact>>,
-    /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
+    /// The clusters of the current plan, by their type. They are kept here because they are compared with each other,
+    /// and a new one has no token yet.
     planned_clusters_by_type: Mutex<HashMap<&'static str, ClustersInPlan>>,
     /// The pinned host key of each server that this process has tried to reach, by the server's name.
     pinned_keys: Mutex<BTreeMap<String, HostKey>>,
     newest_objects: Arc<NewestObjects>,
-    /// Whether this run has reported that the SSH configuration is of no use.
+    /// Whether this run has reported that the SSH configuration is invalid.
     reported_invalid_ssh_config: AtomicBool,
     allow_unreachable: bool,
 }
@@ -85,7 +87,7 @@ pub enum ConnectionError {
          (`-target`)"
     )]
     NotConfigured,
-    /// The SSH configuration is of no use.
+    /// The SSH configuration is invalid.
     #[error(transparent)]
     InvalidSshConfig(#[from] SshConfigError),
     #[error(transparent)]
@@ -118,21 +120,23 @@ impl Connections {
         *self.configured.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(configured));
     }
 
-    /// Takes the part of the configuration that is about snapshots. It may be known before that of SSH.
+    /// Sets the snapshot stores from the provider's configuration. That part may be known before the SSH settings are.
     pub fn configure_stores(&self, stores: Stores) {
         *self.snapshot_stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
-    /// The address of the first machine on the way to a server, if its SSH port takes no connection within the time. Nothing is sent there.
-    pub async fn find_closed_ssh_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
+    /// Probes the SSH port of the first hop to a server, which is its bastion if it has one. Returns that address if it
+    /// accepts no connection in time. Nothing is sent there.
+    pub async fn find_closed_ssh_port(&self, server: &ServerModel, time_limit: Duration) -> Option<String> {
         let target = self.ssh_target(server)?;
         let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
-        let is_open = first.proxy_command.is_some() || first.accepts_tcp_connections(within).await;
+        let is_open = first.proxy_command.is_some() || first.accepts_tcp_connections(time_limit).await;
         self.with_contact(server, |contact| contact.ssh_port_is_open = is_open);
         (!is_open).then(|| first.address())
     }
 
-    /// The address, port and bastion at which SSH reaches a server, also by OpenSSH's configuration.
+    /// The address, port and bastion at which SSH reaches a server, including OpenSSH's configuration. `None` if the
+    /// provider is not configured, or the settings are invalid.
     pub fn ssh_target(&self, server: &ServerModel) -> Option<Target> {
         let own = server.ssh.clone().unwrap_or_default();
         self.configured()
@@ -149,7 +153,7 @@ impl Connections {
         }) == Some(true)
     }
 
-    /// The host of the provider's own bastion.
+    /// The host of the bastion in the provider's configuration.
     pub fn bastion_host(&self) -> Option<String> {
         self.configured().ok()?.ssh.bastion_host().map(str::to_owned)
     }
@@ -161,7 +165,8 @@ impl Connections {
             .clone()
     }
 
-    /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
+    /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the
+    /// objects that it created.
     pub fn begin_run(&self) {
         for coordination in lock_ignoring_poison(&self.coordination_by_token).values_mut() {
             coordination.session.begin_run();
@@ -179,7 +184,7 @@ impl Connections {
         }
     }
 
-    /// The clusters of this kind in the plan that is being made.
+    /// Calls the closure with the clusters of this type in the current plan. `None` if the provider is not configured.
     pub fn with_planned_clusters<T>(
         &self,
         kind: &'static str,
@@ -190,14 +195,15 @@ impl Connections {
         Some(use_them(clusters.entry(kind).or_default()))
     }
 
-    /// Which objects of Terraform's this process has created or planned.
+    /// The record of the Terraform objects that this process has created or planned.
     pub fn newest_objects(&self) -> Option<Arc<NewestObjects>> {
         Some(Arc::clone(&self.configured().ok()?.newest_objects))
     }
 
-    /// The connection over which users and roles are looked at and changed.
+    /// The connection that the blocks for users and roles of one cluster share.
     ///
     /// # Errors
+    ///
     /// If the provider is not configured.
     pub fn shared_connection(
         &self,
@@ -210,7 +216,8 @@ impl Connections {
         }))
     }
 
-    /// That what needs a server has to wait, as long as the provider's configuration is not known.
+    /// The reason to defer work that needs a server, while the provider's configuration is not known. `None` once it
+    /// is.
     pub fn deferral(&self) -> Option<Deferral> {
         self.configured().is_err().then_some(Deferral::ProviderUnknown)
     }
@@ -223,19 +230,20 @@ impl Connections {
             .ok_or(ConnectionError::NotConfigured)
     }
 
-    /// The server, connected. With `patient` it is waited for as for a machine that is only just being created. Scripts there may take what is
-    /// left of `within`: see [`Host::with_deadline`].
+    /// Connects to the server, or reuses its connection. With `patient` it retries, as for a machine that is still
+    /// being created. Scripts on the returned host may take what is left of the timeout: see [`Host::with_deadline`].
     ///
     /// # Errors
-    /// If it can't be reached within that time.
+    ///
+    /// If the server can't be reached in time.
     pub async fn connect(
         &self,
         server: &ServerModel,
-        within: Duration,
+        time_limit: Duration,
         patient: bool,
     ) -> Result<Host, ConnectionError> {
         let configured = self.configured()?;
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + time_limit;
         let own = server.ssh.clone().unwrap_or_default();
         let pins = PinnedHostKeys {
             server: server.host_key.as_deref(),
@@ -250,12 +258,12 @@ impl Connections {
             return Ok(host.with_deadline(deadline));
         }
         let timeout = if patient {
-            within
+            time_limit
         } else {
-            within.min(configured.ssh.connect_timeout())
+            time_limit.min(configured.ssh.connect_timeout())
         };
-        let unreached = configured.with_contact(&target, |contact| contact.recent_unreachable_error());
-        if let Some(error) = unreached.filter(|_| !patient) {
+        let unreachable = configured.with_contact(&target, |contact| contact.recent_unreachable_error());
+        if let Some(error) = unreachable.filter(|_| !patient) {
             return Err(error.into());
         }
         let options = ConnectOptions {
@@ -278,27 +286,30 @@ impl Connections {
         Ok(connected?.with_deadline(deadline))
     }
 
-    /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
+    /// Why this server, although it responded in this run, can't be used: it refused the provider, or the provider
+    /// refused its host key.
     pub fn access_denial(&self, server: &ServerModel) -> Option<AccessDenial> {
         self.with_contact(server, |contact| contact.access_denial.clone())?
     }
 
-    /// The server let us log in, and refused something that each change needs.
+    /// Records that the server allowed the login, but refused something that every change needs.
     pub fn record_access_denial(&self, server: &ServerModel, why: AccessDenial) {
         self.with_contact(server, |contact| contact.access_denial = Some(why));
     }
 
-    /// The machine's facts, for a refresh. Several `etcd_server` may be one machine: an answer that comes while they wait does for all.
+    /// Queries the machine's facts for a refresh. Several `etcd_server` may be one machine: a result that arrives while
+    /// they wait serves them all.
     ///
     /// # Errors
+    ///
     /// [`RunError`].
     pub async fn host_facts(&self, server: &ServerModel, host: &Host) -> Result<HostFacts, RunError> {
-        let asked = std::time::Instant::now();
+        let queried = std::time::Instant::now();
         let shared = self
             .with_contact(server, |contact| Arc::clone(&contact.cached_facts))
             .unwrap_or_default();
         let mut last = shared.lock().await;
-        if let Some((_, facts)) = last.as_ref().filter(|(at, _)| *at > asked) {
+        if let Some((_, facts)) = last.as_ref().filter(|(at, _)| *at > queried) {
             return Ok(facts.clone());
         }
         let facts = host.facts().await?;
@@ -321,27 +332,30 @@ impl Connections {
         })?
     }
 
-    /// `None` if the provider is not configured, or the server's SSH configuration is of no use.
+    /// Calls the closure with this process's record of the server. `None` if the provider is not configured, or the
+    /// server's SSH configuration is invalid.
     fn with_contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut ServerContact) -> T) -> Option<T> {
         Some(self.configured().ok()?.with_contact(&self.ssh_target(server)?, use_it))
     }
 
-    /// Whether it was not said yet in this run that this server refuses the login. The caller says it.
+    /// Returns true only the first time in this run, so that the caller reports once that this server denies access.
     pub fn should_report_denial(&self, server: &ServerModel) -> bool {
-        let said = self.with_contact(server, |contact| replace(&mut contact.reported_denial, true));
-        !said.unwrap_or(false)
+        let reported = self.with_contact(server, |contact| replace(&mut contact.reported_denial, true));
+        !reported.unwrap_or(false)
     }
 
-    /// Whether it was not said yet in this run that this server can't be reached, or why no server can. The caller says it.
+    /// Returns true only the first time in this run, so that the caller reports once that this server is unreachable,
+    /// or why all servers are.
     pub fn should_report_unreachable(&self, server: &ServerModel) -> bool {
         let Ok(configured) = self.configured() else {
             return !self.reported_unknown_config.swap(true, Ordering::Relaxed);
         };
-        let said = self.with_contact(server, |contact| replace(&mut contact.reported_unreachable, true));
-        !said.unwrap_or_else(|| configured.reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
+        let reported = self.with_contact(server, |contact| replace(&mut contact.reported_unreachable, true));
+        !reported.unwrap_or_else(|| configured.reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
     }
 
-    /// Whether a refresh may go on where no server of a cluster is reached.
+    /// Whether `allow_unreachable` is set, so that a refresh or a delete continues if no server of a cluster is
+    /// reached.
     pub fn allows_unreachable(&self) -> bool {
         self.configured().is_ok_and(|configured| configured.allow_unreachable)
     }
@@ -364,18 +378,20 @@ impl Connections {
         )
     }
 
-    /// The limits of a call that must be done by then.
+    /// The deadline and Terraform's stop signal for one call.
     ///
     /// # Errors
+    ///
     /// If the provider is not configured.
     pub fn call_limits(&self, deadline: Instant) -> Result<CallLimits, ConnectionError> {
         let stop_token = self.configured()?.stop_token.clone();
         Ok(CallLimits { deadline, stop_token })
     }
 
-    /// Waits, unless Terraform asks to stop.
+    /// Sleeps for `time`, unless Terraform stops the run first.
     ///
     /// # Errors
+    ///
     /// [`ConnectionError::Interrupted`].
     pub async fn sleep_unless_stopped(&self, time: Duration) -> Result<(), ConnectionError> {
         let configured = self.configured()?;
@@ -390,12 +406,14 @@ impl Connections {
             .is_ok_and(|configured| configured.stop_token.is_cancelled())
     }
 
-    /// The private keys that the provider was given for a cluster.
+    /// The private CA keys that the provider's configuration has for a cluster. Empty if it has none, or they are not
+    /// known yet.
     pub fn ca_keys(&self, cluster: &str) -> CaKeysModel {
         self.ca_keys_if_known(cluster).unwrap_or_default()
     }
 
-    /// The same, or `None` in a plan that does not know them yet.
+    /// The private CA keys that the provider's configuration has for a cluster. `None` in a plan that does not know
+    /// them yet.
     pub fn ca_keys_if_known(&self, cluster: &str) -> Option<CaKeysModel> {
         let configured = self.configured().ok()?;
         Some(
@@ -408,7 +426,7 @@ impl Connections {
         )
     }
 
-    /// Records a server's planned shared options, and returns those that this process has planned for the others.
+    /// Records a k3s server's planned shared options, and returns those that this process has planned for the others.
     pub fn exchange_shared_options(
         &self,
         cluster: &str,
@@ -425,7 +443,8 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a connection that another call made is one to the machine, and through the bastion, whose keys are pinned now.
+/// Whether an existing connection's server and bastion presented the host keys that `target` pins, so that it can be
+/// reused.
 fn has_pinned_host_keys(host: &Host, target: &Target) -> bool {
     let fits = |target: &Target, key: Option<&HostKey>| {
         let pinned = target.host_key_policy.pinned().map(HostKey::from_line);

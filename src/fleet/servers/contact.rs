@@ -1,4 +1,5 @@
-//! This process's memory of one server. It is not part of a session: an `etcd_server` has no cluster, and clusters may share a server.
+//! This process's memory of one server. It is not part of a session: an `etcd_server` has no cluster, and clusters may
+//! share a server.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,15 +10,16 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::etcd::api::MemberApi;
 use crate::host::{ConnectError, Host, HostFacts};
 
-/// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
+/// How long a server that did not respond counts as unreachable without another attempt. Each block connects to the
+/// same servers, and must not wait for a dead one again.
 const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(30);
 
-/// The reason why a server that answers can't be used.
+/// Why a server that responds can't be used.
 #[derive(Clone, Debug)]
 pub enum AccessDenial {
     /// The login, the host key or becoming root failed with this error.
     LoginOrSudo(String),
-    /// Its SSH server allows no connection to etcd.
+    /// The server's SSH daemon does not forward connections to etcd.
     TcpForwarding,
 }
 
@@ -26,17 +28,17 @@ pub type PendingApiConnection = AbortOnDropHandle<Option<MemberApi>>;
 
 #[derive(Default)]
 pub(super) struct ServerContact {
-    /// Connections that wait for a member's refresh, by the cluster's token and the client port.
+    /// Connections that were made in advance for a member's refresh, by the cluster's token and the client port.
     pub preconnections: HashMap<(String, u16), PendingApiConnection>,
     pub host: Option<Host>,
     /// Whether the plan of a new server has found its SSH port open.
     pub ssh_port_is_open: bool,
-    /// The last facts of a refresh, and when they came. The lock is held while they are asked for.
+    /// The machine's facts from the last refresh, and when they arrived. The lock is held while they are queried.
     pub cached_facts: Arc<tokio::sync::Mutex<Option<(Instant, HostFacts)>>>,
-    /// The last connection attempt that got no answer.
+    /// The time and error of the last connection attempt that got no response.
     last_unreachable_error: Option<(Instant, ConnectError)>,
     pub access_denial: Option<AccessDenial>,
-    /// A problem is reported once in a run, by the first block that sees it.
+    /// Whether this run has reported that the server is unreachable. Only the first block that notices does.
     pub reported_unreachable: bool,
     pub reported_denial: bool,
 }
@@ -47,13 +49,13 @@ impl ServerContact {
         self.preconnections.clear();
     }
 
-    /// Why the server did not answer a moment ago.
+    /// The connection error, if the server failed to respond within [`UNREACHABLE_CACHE_TTL`].
     pub(super) fn recent_unreachable_error(&self) -> Option<ConnectError> {
         let (at, error) = self.last_unreachable_error.as_ref()?;
         (at.elapsed() < UNREACHABLE_CACHE_TTL).then(|| error.clone())
     }
 
-    /// Records a connection attempt. A server that answered, even with a refused login, is tried again.
+    /// Records a connection attempt. A server that responded, even with a refused login, is tried again.
     pub(super) fn record_attempt(&mut self, attempt: &Result<Host, ConnectError>) {
         match attempt {
             Ok(host) => (self.host, self.access_denial) = (Some(host.clone()), None),

@@ -13,25 +13,26 @@ use crate::etcd::api::MemberApi;
 #[derive(Default)]
 pub(super) struct ClusterCoordination {
     pub session: Arc<Session>,
-    /// By the trusted authorities for clients, in PEM, or `None` without TLS. After an authority is replaced, older certificates no longer work.
+    /// The shared connections, by the trusted client CAs in PEM, or `None` without TLS. After a CA is replaced, older
+    /// certificates no longer work.
     pub connections: HashMap<Option<String>, Arc<SharedConnection>>,
 }
 
-/// Each user and role is a block of its own, and one connection does for all. A block holds a lock while it tries, so that the others wait for the
-/// outcome.
+/// One connection to a cluster, shared by all its user and role blocks. A block holds a lock while it connects, so that
+/// the others wait for the outcome.
 #[derive(Default)]
 pub struct SharedConnection {
-    /// When the last attempt to connect ended, with the member that answered or the reason that none did.
+    /// When the last connection attempt ended, with the member that responded or the reason why none did.
     pub last_attempt: Mutex<Option<(Instant, Result<MemberApi, String>)>>,
-    /// When a refresh gave up, and why.
+    /// When a refresh gave up on reaching the cluster, and why.
     pub last_outage: Mutex<Option<(Instant, ClusterOutage)>>,
-    /// The standings that the first delete of this run found, by server.
+    /// The member states that the first delete of this run observed, by server.
     pub member_states: Mutex<BTreeMap<String, MemberState>>,
 }
 
 #[derive(Clone)]
 pub enum ClusterOutage {
-    /// Root's certificates have expired.
+    /// The client certificates of etcd's user root have expired.
     CertificatesExpired,
     NoQuorum(String),
 }

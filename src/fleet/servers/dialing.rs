@@ -1,5 +1,5 @@
-//! Dialling the ports of servers from another server, by what a minimal one has. Not through the SSH connection: one
-//! silent address there keeps every other channel of the connection from being opened.
+//! Dials the ports of servers from another server, with the tools that a minimal system has. SSH tunnels are not used:
+//! one address that drops packets would keep every other channel of the connection from being opened.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::host::{Fragment, Output, Script};
 
 const RESOLVE_TARGETS_FUNCTION: Fragment = Fragment::functions(include_str!("resolve.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
-/// How long dialling a peer may take, in seconds.
+/// How long dialing a peer may take.
 const DIAL_TIMEOUT_SECONDS: u64 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct DialTarget {
     pub port: u16,
 }
 
-/// The pair in which one server of `topology` dials another one at `place`.
+/// Describes, for the preflight, that server `from` dialed server `to` at `place` with this outcome.
 pub fn dialed_pair(
     topology: &Topology,
     (from, to): (&str, &str),
@@ -54,7 +54,7 @@ pub fn dialed_pair(
     }
 }
 
-/// Dials each peer once from this server. Empty if the server can't tell.
+/// Dials each peer once from this server. Empty if the server is unreachable, or has no tool to dial with.
 pub async fn dial_peers(
     connections: &Connections,
     from: &ServerModel,
@@ -71,19 +71,21 @@ pub async fn dial_peers(
     };
     let script = add_dial_steps(Script::new("dialing the peers"), peers, DIAL_TIMEOUT_SECONDS, 1);
     let output = host.run_checked(&script).await;
-    let mut dialled = output
+    let mut dialed = output
         .map(|output| parse_dial_results(&output, DIAL_TIMEOUT_SECONDS))
         .unwrap_or_default();
-    dialled.retain(|_, outcome| *outcome != DialResult::NoDialTool);
-    dialled
+    dialed.retain(|_, outcome| *outcome != DialResult::NoDialTool);
+    dialed
 }
 
-/// Appends the dialling of all targets at once, `tries` times each, for `seconds` at most. [`parse_dial_results`] reads what it prints.
+/// Extends a script so that it dials all targets at once, `tries` times each, for `seconds` at most.
+/// [`parse_dial_results`] parses what it reports.
 pub fn add_dial_steps(script: Script, targets: &[DialTarget], seconds: u64, tries: u32) -> Script {
     add_dial_steps_with_extra_targets(script, targets, "", seconds, tries)
 }
 
-/// The same, with further targets that the script itself has found: shell text such as `$others`.
+/// Extends a script like [`add_dial_steps`], with further targets that the script itself has found: `others` is shell
+/// text such as `$others`.
 pub fn add_dial_steps_with_extra_targets(
     script: Script,
     targets: &[DialTarget],
@@ -98,7 +100,8 @@ pub fn add_dial_steps_with_extra_targets(
         .line(include_str!("dial.sh"))
 }
 
-/// Has the script replace the names among the targets in this variable by the addresses that the members use for them.
+/// Extends a script so that it replaces the DNS names among the targets in `variable` by the addresses that the members
+/// use for them.
 pub fn add_resolve_steps(script: Script, targets: &[DialTarget], variable: &str) -> Script {
     if targets.iter().all(|target| target.address.dns_name().is_none()) {
         return script;
@@ -108,7 +111,7 @@ pub fn add_resolve_steps(script: Script, targets: &[DialTarget], variable: &str)
         .line(format!("resolve_targets \"${variable}\"; {variable}=$resolved"))
 }
 
-/// Targets as the scripts take them.
+/// Formats targets as the scripts take them: name, address and port of each, separated by spaces.
 pub fn format_targets(targets: &[DialTarget]) -> String {
     let words: Vec<String> = targets
         .iter()

@@ -1,4 +1,4 @@
-//! The SSH connections of this process, and questions to servers that etcd and k3s have in common.
+//! The SSH connections of this process, and the queries to servers that etcd and k3s have in common.
 
 pub mod address_check;
 pub mod cleanup_report;

@@ -1,4 +1,5 @@
-//! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNT_FUNCTIONS`], and the one about a missing disk.
+//! The messages about file systems that are mounted below a directory to delete, which [`crate::host::MOUNT_FUNCTIONS`]
+//! reports as `mounted`, and the one about a missing disk.
 
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::unmounted_disk;
@@ -6,7 +7,7 @@ use crate::host::Output;
 use crate::host::shell::quote;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The mount points that keep something from being deleted.
+/// The mount points that a script reported as keeping a directory from being deleted.
 pub fn parse_blocking_mounts(output: &Output) -> Vec<String> {
     output.values("mounted").map(str::to_owned).collect()
 }
@@ -16,7 +17,8 @@ pub fn mount_point_inside_data(output: &Output) -> Option<String> {
     output.value("disk-inside").map(str::to_owned)
 }
 
-/// The text for the user; nothing if there are none. `state` says what was done all the same.
+/// The message that lists the mounts which block a deletion; `None` if there are none. `state` describes what was done
+/// anyway.
 pub fn blocking_mounts_message(server: &str, mounted: &[String], state: &str) -> Option<String> {
     if mounted.is_empty() {
         return None;
@@ -37,12 +39,12 @@ pub fn blocking_mounts_message(server: &str, mounted: &[String], state: &str) ->
     ))
 }
 
-/// Gives its code to an error that has the text of [`blocking_mounts_message`].
+/// Adds the code for blocking mounts to an error that has the text of [`blocking_mounts_message`].
 pub fn with_mounts_code(error: Diagnostic) -> Diagnostic {
     error.with_default_code(Some(RefusalCode::ServerHasMounts.into()))
 }
 
-/// The error for a server that is not cleared because nothing is mounted at `point`.
+/// The error for a server that is not cleaned up because nothing is mounted at `point`.
 pub fn unmounted_disk_error(server: &str, point: &str) -> Diagnostic {
     let detail = format!(
         "This step changed nothing on this server: {}.",
@@ -59,14 +61,14 @@ mod tests {
     #[test]
     fn every_mount_point_is_named_on_a_line_of_its_own() {
         assert_eq!(blocking_mounts_message("a1", &[], ""), None);
-        let said = blocking_mounts_message("a1", &["/v/a\\nb".to_owned(), "/v/x y".to_owned()], "It runs.")
+        let reported = blocking_mounts_message("a1", &["/v/a\\nb".to_owned(), "/v/x y".to_owned()], "It runs.")
             .unwrap_or_default();
         for part in [
             "\n  \"/v/a\\nb\"\n  \"/v/x y\"\n",
             "`umount '/v/x y'`",
             "Nothing was deleted. It runs. ",
         ] {
-            assert!(said.contains(part), "{said}");
+            assert!(reported.contains(part), "{reported}");
         }
     }
 }

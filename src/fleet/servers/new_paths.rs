@@ -1,4 +1,5 @@
-//! Dials the pairs of a running cluster whose addresses change, on their old and their new path. [`crate::core::membership::rerouting`] judges the result.
+//! Dials the pairs of a running cluster whose addresses change, on their old and their new path.
+//! [`crate::core::membership::rerouting`] evaluates the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,19 +18,20 @@ use crate::core::topology::routes::ChangedRoute;
 use crate::core::topology::{DialResult, Endpoint, Topology};
 use crate::host::Script;
 
-/// How long opening a connection may take, in seconds: a first packet that is lost is sent again twice in that time.
+/// How long opening a connection may take. A first packet that is lost is sent again twice in that time.
 const DIAL_TIMEOUT_SECONDS: u64 = 5;
-/// How often a server dials its own temporary listener before that counts as failed, and the pause between two attempts.
+/// How often a server dials its own temporary listener before that counts as failed, and the pause between two
+/// attempts.
 const LISTENER_ATTEMPTS_AND_PAUSE: (u32, Duration) = (20, Duration::from_millis(250));
-/// A DNS name may lead to any address of a machine. This bounds the listeners for it.
+/// The maximum number of temporary listeners for a DNS name, which may resolve to any address of a machine.
 const MAX_LISTENERS: usize = 8;
 
-/// A server, and a place that it dials.
+/// The name of a server, and an endpoint that it dials.
 type SourceAndEndpoint = (String, Endpoint);
 
 pub struct NewPathTester<'a> {
     pub connections: &'a Connections,
-    /// The servers as they are to be.
+    /// The desired servers.
     pub servers: &'a BTreeMap<String, ServerModel>,
     pub topology: &'a Topology,
     /// The addresses on the interfaces of each server that was reached.
@@ -40,7 +42,8 @@ pub struct NewPathTester<'a> {
 }
 
 impl NewPathTester<'_> {
-    /// Returns the routes whose old path works. A link is not dialed: its outcome is `Untried`, for the caller that makes the link.
+    /// Tests the new path of each changed route whose old path works. An SSH link is not dialed: its outcome is
+    /// `NotTested`, for the caller that sets up the link.
     pub async fn test_routes(&self, routes: &[ChangedRoute]) -> Vec<NewPathTest> {
         let old = routes
             .iter()
@@ -79,7 +82,8 @@ impl NewPathTester<'_> {
         }
     }
 
-    /// Two networks may use the same private addresses, so an open port may be another machine's.
+    /// Checks that the member at a route's new, open port is the intended peer. Two networks may use the same private
+    /// addresses, so an open port may be another machine's.
     async fn verify_peer_identity(&self, route: &ChangedRoute) -> NewPathTest {
         let member_at = async |place: &Endpoint| {
             self.member_identifier
@@ -104,7 +108,8 @@ impl NewPathTester<'_> {
         self.test_result(route, outcome, false)
     }
 
-    /// Dials the routes again whose member listens at the new place only after this apply. Returns the servers at which that is due to the address.
+    /// For routes whose member will listen at the new endpoint only after this apply, starts temporary listeners and
+    /// dials again. Returns the servers whose member does not yet listen on the new address.
     async fn dial_temporary_listeners(
         &self,
         routes: &[&ChangedRoute],
@@ -133,7 +138,7 @@ impl NewPathTester<'_> {
         for route in direct() {
             let needed = unused(route, route.new_endpoint.port);
             if !needed.is_empty() {
-                // Without its listener, the first attempt says nothing about the path.
+                // Without its listener, the first attempt proves nothing about the path.
                 dialed.remove(&source_and_new_endpoint(route));
                 again.extend(
                     needed
@@ -152,7 +157,8 @@ impl NewPathTester<'_> {
         late.map(|route| route.to.clone()).collect()
     }
 
-    /// The addresses of the dialed machine at which the new connection may arrive. A NAT and a link lead to the private address.
+    /// The addresses of the dialed machine at which the new connection may arrive. A NAT and a link lead to the private
+    /// address.
     fn arrival_addresses(&self, route: &ChangedRoute) -> Vec<IpAddr> {
         let (Ok((_, server)), Some(interfaces)) = (
             self.topology.find_server(&route.to),
@@ -172,7 +178,8 @@ impl NewPathTester<'_> {
         }
     }
 
-    /// Returns the listeners that have started. Each ends by itself if this run is killed.
+    /// Starts temporary listeners, and returns those that accept connections. Each ends by itself if this run is
+    /// killed.
     async fn start_listeners(&self, listeners: &BTreeSet<SourceAndEndpoint>) -> BTreeSet<SourceAndEndpoint> {
         let start = |unit: &str, place: &Endpoint| format!("service_listen {unit} '{place}' true /dev/null || true");
         self.run_line_per_listener(listeners, start).await;
@@ -188,7 +195,8 @@ impl NewPathTester<'_> {
         listening
     }
 
-    /// Runs one line for each listener on its server. `line` gets the listener's unit and place.
+    /// Runs one shell line for each listener on its server. `line` builds it from the listener's unit name and
+    /// endpoint.
     async fn run_line_per_listener(
         &self,
         listeners: &BTreeSet<SourceAndEndpoint>,
@@ -224,7 +232,8 @@ impl NewPathTester<'_> {
         servers
     }
 
-    /// One script on each server. A dial that could not be made has no outcome.
+    /// Makes all these connection attempts, with one script on each server. An attempt that could not be made has no
+    /// result.
     async fn dial_all(&self, dials: BTreeSet<SourceAndEndpoint>) -> BTreeMap<SourceAndEndpoint, DialResult> {
         let dials = &dials;
         let servers = self.reachable_source_servers(dials);

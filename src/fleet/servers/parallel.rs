@@ -1,4 +1,4 @@
-//! One step on all servers at once.
+//! Runs one step on all servers in parallel.
 
 use super::connections::{ConnectionError, Connections};
 use crate::ambient::clock;
@@ -34,21 +34,21 @@ impl From<ServerStepError> for ServerFailure {
     }
 }
 
-/// Each server's answer, or its error.
+/// Each server's result or error, by server name.
 pub type ResultsByServer<T> = BTreeMap<String, Result<T, ServerStepError>>;
 
-/// The outcomes as the loops of `reconcile` take them.
+/// Converts each server's error to the [`ServerFailure`] that the loops of `reconcile` take.
 pub fn with_classified_failures<T>(each: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
     let each = each.into_iter();
     each.map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
         .collect()
 }
 
-/// Does something on all servers at once.
+/// Connects to all servers in parallel, and runs `work` on each.
 pub async fn run_on_each_server<'a, T, F>(
     connections: &'a Connections,
     servers: &'a BTreeMap<String, ServerModel>,
-    within: Duration,
+    time_limit: Duration,
     patient: bool,
     work: impl Fn(&'a str, Host) -> F,
 ) -> ResultsByServer<T>
@@ -58,7 +58,7 @@ where
     let work = &work;
     let all = servers.iter().map(|(name, server)| async move {
         let outcome = async {
-            let host = connections.connect(server, within, patient).boxed().await?;
+            let host = connections.connect(server, time_limit, patient).boxed().await?;
             Ok(work(name, host).await?)
         };
         (name.clone(), outcome.await)
@@ -66,12 +66,12 @@ where
     join_all(all).await.into_iter().collect()
 }
 
-/// A file of root's own with one line.
+/// A file with one line that only root can read.
 pub fn root_only_file(path: String, contents: &str) -> FileSpec {
     FileSpec::owned_by_root(path, 0o600, format!("{contents}\n"))
 }
 
-/// The time as part of a file name.
+/// The current time in a form for file names, such as `20260131T235959Z`.
 pub fn file_name_timestamp() -> String {
     let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
     clock::now().format(&format).unwrap_or_default()

@@ -1,11 +1,11 @@
-//! Ports on a server that other processes have.
+//! Finds the ports on a server at which other processes listen.
 
 use crate::host::{Fragment, Output};
 
-/// The function `report_ports PORTS PID` of scripts; [`parse_ports_in_use`] reads what it prints.
+/// The shell function `report_ports PORTS PID`; [`parse_ports_in_use`] parses what it reports.
 pub const REPORT_PORTS_FUNCTION: Fragment = Fragment::functions(include_str!("ports.sh"), &[]);
 
-/// Port and process of each.
+/// Each port that the script reported as in use, with the process that listens there.
 pub fn parse_ports_in_use(output: &Output) -> Vec<(u16, String)> {
     let lines = output.values("port").filter_map(|line| {
         let (port, process) = line.split_once(' ')?;

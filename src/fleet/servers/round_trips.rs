@@ -1,21 +1,22 @@
-//! The round trips that a server's kernel measures on the connections that it has dialled.
+//! The round-trip times that a server's kernel measures on its outgoing connections.
 
 use std::collections::BTreeMap;
 
 use crate::core::topology::measurements::parse_milliseconds;
 use crate::host::{Output, Script};
 
-/// Appends the function `report_round_trips PORTS` to a script; [`parse_current_ms`] reads what it prints.
+/// Adds the shell function `report_round_trips PORTS` to a script; [`parse_current_ms`] parses what it reports.
 pub fn add_report_function(script: Script) -> Script {
     script.line(include_str!("round_trips.sh"))
 }
 
-/// The round trips now, in milliseconds, by the address and port that was dialled.
+/// The current round-trip times in milliseconds, by the address and port that was dialed.
 pub fn parse_current_ms(output: &Output) -> BTreeMap<String, f64> {
     parse_column_ms(output, 1)
 }
 
-/// The least ones of the last minutes: those of the line alone, however busy the servers are.
+/// The minimum round-trip times of the last minutes, in milliseconds. They show the network's own latency, however busy
+/// the servers are.
 pub fn parse_minimum_ms(output: &Output) -> BTreeMap<String, f64> {
     parse_column_ms(output, 2)
 }

@@ -12,10 +12,10 @@ use crate::core::topology::Topology;
 use crate::host::{Output, interface_addresses, remote_text};
 use crate::plugin::diagnostics::Diagnostic;
 
-/// Asks a machine who it is. Its answers are for [`parse_machine_identity`]. Given: `member_name`.
+/// Reports a machine's identity, for [`parse_machine_identity`]. It needs the shell variable `member_name`.
 pub const IDENTIFY_MACHINE_SCRIPT: &str = concat!(include_str!("../../host/interfaces.sh"), include_str!("who.sh"));
 
-/// Parses a machine's answer. `name_of` gives the name of the server that its member is of.
+/// Parses what a machine reported about itself. `name_of` maps the name of its member to the name of a server.
 pub fn parse_machine_identity(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> MachineIdentity {
     MachineIdentity {
         system_id: output.value("system").map(str::to_owned),
@@ -25,7 +25,8 @@ pub fn parse_machine_identity(output: &Output, name_of: impl Fn(&str) -> Option<
     }
 }
 
-/// The servers of a map with the machines that answered. `moved` says which of them are new in the map, or at another place in it.
+/// Pairs each server of the topology with the machine that responded for it. `moved` returns whether a server is new,
+/// or at another address.
 pub fn located_servers(
     topology: &Topology,
     moved: impl Fn(&str) -> bool,
@@ -45,7 +46,8 @@ pub fn located_servers(
     topology.servers().iter().map(server).collect()
 }
 
-/// One error for all servers whose machines are copies of other servers' machines. `command` clears such a machine.
+/// One error for all servers whose machines are copies of other servers' machines; `None` if there are none. `command`
+/// cleans up such a machine.
 pub fn copied_machines_error(
     cluster: &str,
     wrong: &BTreeMap<String, Vec<LocationError>>,
@@ -74,7 +76,8 @@ pub fn copied_machines_error(
     (!copies.is_empty()).then(|| error.at(CLUSTER.servers()).with_default_code(Some(code)))
 }
 
-/// One error for all servers that are not where the map has them.
+/// One error for all servers whose configured addresses lead to the wrong machine, with the corrections that can be
+/// inferred.
 pub fn misplaced_servers_error(
     cluster: &str,
     wrong: &BTreeMap<String, Vec<LocationError>>,

@@ -1,4 +1,5 @@
-//! A refresh or a delete that reached no server of a cluster knows nothing of it, and says so.
+//! The warnings and errors for servers that can't be reached. A refresh or a delete that reached no server of a cluster
+//! knows nothing about it, and fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,12 +25,13 @@ pub struct UnobservedServer<'a> {
     pub connections: &'a Connections,
     pub name: &'a str,
     pub server: Option<&'a ServerModel>,
-    /// One sentence that names the missing information.
+    /// One sentence for the warning, on which information is missing as a result.
     pub consequence: String,
 }
 
 impl<'a> UnobservedServer<'a> {
-    /// Explains a failed observation of a cluster's server, and adds it to the errors for [`refuse_if_all_unreachable`].
+    /// Returns the diagnostics for a failed observation of a cluster's server, and adds the error to `errors` for
+    /// [`refuse_if_all_unreachable`].
     pub fn report_and_record_error(
         self,
         error: &ServerStepError,
@@ -53,8 +55,9 @@ impl<'a> UnobservedServer<'a> {
         .into()
     }
 
-    /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
-    /// if the provider's own configuration is at fault.
+    /// The diagnostics for a failed connection. Each block tries the same server, so only the first reports it: a
+    /// warning once for each server and run, or once if the provider's configuration is not known yet. An invalid SSH
+    /// configuration of the provider is an error, once for each run.
     pub fn report_connection_error(self, error: &ConnectionError) -> Diagnostics {
         if self
             .server
@@ -82,8 +85,8 @@ impl<'a> UnobservedServer<'a> {
     }
 }
 
-/// An error for each unchanged server that refused this run. Its state can't be trusted, and no apply repairs that. A server is exempt if it leaves,
-/// is replaced (`-replace`), or is reached in another way.
+/// An error for each unchanged server that denied this run access. Its state can't be trusted, and no apply repairs
+/// that. A server is exempt if it leaves, is replaced (`-replace`), or is reached in another way.
 pub fn access_denied_errors(
     connections: &Connections,
     prior: &BTreeMap<String, &Value>,
@@ -121,8 +124,8 @@ pub fn access_denied_errors(
     refusing.collect()
 }
 
-/// An error, if none of a cluster's servers could be observed. `errors` has those that could not. While the provider's configuration is not known, no
-/// server can be, and that is no error.
+/// An error if none of a cluster's servers could be observed; `errors` has those that could not. It is no error with
+/// `allow_unreachable`, or while the provider's configuration is not known.
 pub fn refuse_if_all_unreachable(
     connections: &Connections,
     cluster: &str,
@@ -139,35 +142,37 @@ pub fn servers_in_block(block: &Value) -> BTreeMap<String, &Value> {
     servers.map(|(name, server)| (name.clone(), server)).collect()
 }
 
-/// The same for a block that was not told of any server: all servers of its cluster are asked.
+/// Connects to all servers of a cluster, and returns an error if none is reachable. For a block that has not observed
+/// the servers itself.
 pub async fn refuse_unless_any_connects(
     connections: &Connections,
     cluster: &str,
     servers: &BTreeMap<String, ServerModel>,
-    within: Duration,
+    time_limit: Duration,
 ) -> Option<Diagnostic> {
     refuse_if_all_unreachable(
         connections,
         cluster,
         servers,
-        &connection_errors_by_server(connections, servers, within).await,
+        &connection_errors_by_server(connections, servers, time_limit).await,
     )
 }
 
-/// The error for each of these servers that can't be logged in to.
+/// Connects to all these servers, and returns the error of each that can't be logged in to.
 pub async fn connection_errors_by_server<'s>(
     connections: &Connections,
     servers: &'s BTreeMap<String, ServerModel>,
-    within: Duration,
+    time_limit: Duration,
 ) -> BTreeMap<&'s str, String> {
     let all = servers.iter().map(|(name, server)| async move {
-        let error = connections.connect(server, within, false).await.err()?;
+        let error = connections.connect(server, time_limit, false).await.err()?;
         Some((name.as_str(), error.to_string()))
     });
     join_all(all).await.into_iter().flatten().collect()
 }
 
-/// The same before a delete in this cluster, of etcd or k3s. Its plan may be hours old, and from a job with other credentials.
+/// Before a delete in this cluster, of etcd or k3s, returns an error if none of its servers is reachable. The delete's
+/// plan may be hours old, and from a job with other credentials.
 pub async fn refuse_delete_if_unreachable(
     connections: &Connections,
     cluster: &Value,
@@ -180,7 +185,8 @@ pub async fn refuse_delete_if_unreachable(
     refuse_unless_any_connects(connections, cluster.known(CLUSTER.name())?, &servers, CONNECT_TIMEOUT).await
 }
 
-/// What the refresh of a member says if its server is not reached. Its cluster is given by name, token and servers.
+/// The diagnostics for the refresh of a member whose server is unreachable: a warning, or an error if the whole cluster
+/// is. The cluster is given by name, token and servers.
 pub async fn member_unreachable_diagnostics(
     connections: &Connections,
     (cluster, token, servers): (&str, &str, &BTreeMap<String, ServerModel>),

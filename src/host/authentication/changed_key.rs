@@ -1,4 +1,4 @@
-//! What to run if a machine shows another host key. That depends on where the expected key came from.
+//! Advice for the user when a server's host key has changed. The commands depend on where the expected key came from.
 
 use std::path::Path;
 
@@ -10,13 +10,14 @@ use crate::host::target::Target;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpectedKeySource<'a> {
     Pinned,
-    /// These files and lines.
+    /// The key is in known_hosts files. The text names the files and lines.
     KnownHosts(&'a str),
-    /// The machine showed it earlier in this run.
+    /// The server presented the key earlier in this run.
     EarlierInRun,
 }
 
-/// Sentences without their last full stop. Terraform wraps no line that is indented, so commands and keys can be copied.
+/// Returns the instructions for accepting a changed host key, without the final period. Commands and keys are indented,
+/// so Terraform does not wrap them and they can be copied.
 pub(super) fn advice(target: &Target, expected: ExpectedKeySource<'_>, seen: &HostKey) -> String {
     let origin = target.host_key_origin;
     let place = match origin.is_bastion_key {
@@ -58,7 +59,8 @@ pub(super) fn advice(target: &Target, expected: ExpectedKeySource<'_>, seen: &Ho
     }
 }
 
-/// Takes the machine's old keys out of the files that have any, and adds the new one to the first file.
+/// Returns the shell commands that remove the server's old keys from the known_hosts files, and add the new key to the
+/// first file.
 fn known_hosts_commands(target: &Target, seen: &HostKey) -> String {
     let (host, port) = target.known_hosts_host_and_port();
     let verdict = |file| {

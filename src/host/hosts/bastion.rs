@@ -1,7 +1,7 @@
-//! The way to a machine through its bastion.
+//! Connects to a server through its bastion.
 //!
-//! libssh2 opens one channel at a time, and can't give one up. So a dead machine blocks a connection to the bastion for minutes. That connection is then
-//! left to the dead machine, and the other machines get a new one.
+//! libssh2 opens one channel at a time, and can't give one up. So a dead machine blocks a connection to the bastion for
+//! minutes. That connection is then left to the dead machine, and the other machines get a new one.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -17,19 +17,20 @@ use crate::host::shell_tunnel;
 use crate::host::ssh::{ConnectionStatus, SessionSocket};
 use crate::host::target::Target;
 
-/// How long one machine may keep the others waiting.
+/// How long the dial to one server may block the bastion's shared connection before other servers get a new one.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 const MISSING_LINK_HINT: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
     SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards";
 
 impl Hosts {
-    /// A wire to `target`, from its bastion. Boxed because a bastion may have a bastion.
+    /// Opens the socket for an SSH session with `target` through its bastion. The future is boxed because a bastion may
+    /// have a bastion.
     pub(super) fn dial_through_bastion<'a>(
         &'a self,
         bastion: &'a Target,
         target: &'a Target,
         until: Instant,
-        fate: Arc<ConnectionStatus>,
+        status: Arc<ConnectionStatus>,
     ) -> Pin<Box<dyn Future<Output = Result<SessionSocket, ConnectError>> + Send + 'a>> {
         Box::pin(async move {
             let server = || target.to_string();
@@ -68,11 +69,12 @@ impl Hosts {
                 TunnelError::Refused { detail, .. } => refused(detail),
                 TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
             })?;
-            SessionSocket::connected_to(tunnel, fate).map_err(|error| refused(error.to_string()))
+            SessionSocket::connected_to(tunnel, status).map_err(|error| refused(error.to_string()))
         })
     }
 
-    /// The bastion's answer and the connection that carried it, if the answer came in time.
+    /// Requests a tunnel from the bastion to `target`. Returns the bastion connection and the result, or `None` on a
+    /// timeout.
     async fn open_bastion_tunnel(
         &self,
         bastion: &Target,

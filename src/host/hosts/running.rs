@@ -1,4 +1,4 @@
-//! Runs scripts on a host, within the time that their caller has.
+//! Runs scripts on a host, within the caller's deadline.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -11,24 +11,25 @@ use crate::ambient::clock;
 use crate::host::root_shell::{RootShell, ShellError};
 use crate::host::{ClockOffset, Output, RunError, Script};
 
-/// How long a script waits for earlier ones if its caller has less time. So a step that hangs on one server holds up questions to it for no longer.
+/// How long a script waits for earlier ones if its caller has less time left. A step that hangs on a server delays such
+/// queries no longer than this.
 const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Host {
-    /// The same machine for a caller that has time until then. Scripts without a fixed limit may take all of it.
+    /// Sets the caller's deadline on this handle. Scripts without a fixed timeout may run until then.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// What is left of the caller's time.
+    /// The time until the caller's deadline. Zero if there is no deadline.
     pub(in crate::host) fn remaining_time(&self) -> Duration {
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
         self.deadline.map_or(Duration::ZERO, left)
     }
 
-    /// Its clock against ours, as last read. `None` before the first script.
+    /// The server's clock offset, as last measured. `None` before the first script.
     pub fn clock_offset(&self) -> Option<ClockOffset> {
         *self
             .pool_entry
@@ -37,7 +38,7 @@ impl Host {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads its clock again.
+    /// Measures the server's clock offset again, with one script.
     ///
     /// # Errors
     /// [`RunError`].
@@ -63,7 +64,8 @@ impl Host {
         ran.map_err(|error| self.to_run_error(script.title(), error))
     }
 
-    /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the first of a connection: two).
+    /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the
+    /// first of a connection: two).
     ///
     /// # Errors
     /// [`RunError`], but never [`RunError::Failed`].
@@ -102,7 +104,7 @@ impl Host {
         }
     }
 
-    /// As [`Self::run`], and the exit code must be 0.
+    /// Runs a script like [`Self::run`], but fails unless its exit code is 0.
     ///
     /// # Errors
     /// [`RunError`]; [`RunError::Failed`] has the last lines that the script wrote.

@@ -1,4 +1,5 @@
-//! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
+//! Periodic DNS lookups for servers whose public address is a name. Each other server resolves the name on a timer, and
+//! keeps its hosts file up to date without Terraform.
 
 use super::{
     DNS_LOOKUP_FUNCTIONS, EDIT_HOSTS_FUNCTION, PATH, RESOLVER_CACHE_DELAY, WRITE_CAPABILITIES, block_copy_path,
@@ -9,10 +10,10 @@ use crate::host::init::sandbox::{Sandbox, WritablePaths};
 use crate::host::init::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, Script};
 
-/// The shell function that takes all of this away.
+/// Defines the shell function `forget_look_up`, which removes the periodic DNS lookup from a server.
 pub(super) const UNINSTALL_FUNCTION: &str = include_str!("look_up/forget.sh");
 
-/// The unit that begins each lookup.
+/// The name of the timer unit that starts each DNS lookup.
 #[must_use]
 pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-look-up@{cluster}.timer")
@@ -30,7 +31,8 @@ pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
         .is_some_and(|view| view.addresses.values().any(|address| address.dns_name().is_some()))
 }
 
-/// Has the script look up the names in its `block`, and write the copy of that. The script ends if one has no address.
+/// Adds the steps that resolve the DNS names in the script's variable `block`. The script fails if a name has no
+/// address.
 #[must_use]
 pub(super) fn add_resolve_steps(script: Script, topology: &Topology) -> Script {
     script
@@ -52,7 +54,7 @@ fn lookup_script_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/look-up")
 }
 
-/// The unit that looks the names up once.
+/// Renders the service unit that resolves the DNS names once.
 pub(crate) fn render_service_unit(cluster: &ClusterName) -> String {
     let description = format!("Looks up the addresses of servers of the etcd cluster {cluster}");
     Unit::service(description, StartedWhen::Finished)
@@ -69,7 +71,7 @@ pub(crate) fn render_service_unit(cluster: &ClusterName) -> String {
         .to_string()
 }
 
-/// The unit that starts the service again and again.
+/// Renders the timer unit that starts the lookup service periodically.
 pub(crate) fn render_timer_unit(cluster: &ClusterName) -> String {
     let description = format!("Has the addresses of servers of the etcd cluster {cluster} looked up");
     Unit::timer(description)
@@ -78,7 +80,7 @@ pub(crate) fn render_timer_unit(cluster: &ClusterName) -> String {
         .to_string()
 }
 
-/// Has the names looked up from now on.
+/// Adds the steps that install the lookup script and its units, and start the timer.
 #[must_use]
 pub(super) fn add_install_steps(script: Script, topology: &Topology) -> Script {
     let cluster = topology.cluster_name();

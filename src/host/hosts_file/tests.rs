@@ -16,11 +16,12 @@ fn lines(text: &[&str]) -> Vec<String> {
 /// The block has this note if the file had no final newline.
 const NO_NEWLINE_NOTE: &str = "# (the line above had no newline at its end)";
 
-/// A file whose marks are not what was written.
+/// The error for a hosts file whose begin and end marks are damaged.
 #[derive(Debug, PartialEq)]
 struct MalformedBlock;
 
-/// The expected result of the script: the file with or without the block.
+/// A reference implementation of the edit script. Returns the file with a block of `lines`, or without a block for
+/// `None`.
 fn expected_edit(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Result<Vec<u8>, MalformedBlock> {
     let found = find_block(file, cluster)?;
     let (mut new, rest, unended) = match &found {
@@ -50,7 +51,7 @@ fn expected_edit(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -
     Ok(new)
 }
 
-/// Where the block is, and whether the line before it had no end.
+/// Returns the byte range of the cluster's block, and whether the line before it originally lacked its newline.
 fn find_block(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<usize>, bool)>, MalformedBlock> {
     let (begin, end) = (begin_mark(cluster), end_mark(cluster));
     let (mut begins, mut ends, mut others) = (Vec::new(), Vec::new(), Vec::new());
@@ -128,7 +129,8 @@ fn broken_blocks_are_refused() {
     }
 }
 
-/// Runs the script on a file; the new content, the word that it printed, and whether it refused.
+/// Runs the edit script on a file. Returns the new contents and the script's output, or its error message if it
+/// refused.
 fn run_edit_script(
     shell: &[&str],
     file: &[u8],
@@ -175,7 +177,7 @@ fn run_edit_script(
     Ok((new, String::from_utf8(output.stdout).unwrap().trim().to_owned()))
 }
 
-/// Compares what the script does with what is right.
+/// Asserts that the edit script gives the same result as the reference implementation.
 fn assert_script_matches_reference(shell: &[&str], file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) {
     let block = lines.map(|lines| render_block(cluster, lines)).unwrap_or_default();
     match (
@@ -212,7 +214,7 @@ fn arbitrary_file_piece() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn arbitrary_hosts_file() -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(arbitrary_file_piece(), 0..8).prop_map(|pieces| pieces.concat())
+    prop::collection::vec(arbitrary_file_piece(), 0..8).prop_map(|chunks| chunks.concat())
 }
 
 fn arbitrary_block_lines() -> impl Strategy<Value = Vec<String>> {
@@ -315,7 +317,8 @@ fn the_check_waits_for_a_run_that_writes_the_file() {
     assert_eq!(String::from_utf8_lossy(&ran.unwrap().stdout), "whole\n");
 }
 
-/// Runs one of the functions that look names up, where `getent` answers with these addresses.
+/// Runs a DNS lookup function with a fake `getent` that returns the given addresses. Returns its success, standard
+/// output and standard error.
 fn run_with_fake_getent(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bool, String, String) {
     let bin = tempfile::tempdir().unwrap();
     let getent = bin.path().join("getent");

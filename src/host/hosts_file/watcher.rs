@@ -1,7 +1,8 @@
-//! The cluster's names outlive `/etc/hosts`, which other programs write too: cloud-init does at each boot.
+//! Restores the cluster's host names if another program overwrites `/etc/hosts`, as cloud-init does at each boot.
 //!
-//! A copy of the cluster's block lies in a file of root's. It is written before `/etc/hosts` is, so that it is never behind. The guard puts the block back
-//! from it before each start of etcd; and since etcd looks a name up at each dial, a path unit has the guard do so whenever the file changes.
+//! A file owned by root has a copy of the cluster's block. It is written before `/etc/hosts`, so it is never older. The
+//! guard restores the block from it before each start of etcd. Since etcd resolves a name at each dial, a path unit
+//! also runs the guard whenever the file changes.
 
 use super::{PATH, WRITE_CAPABILITIES, block_copy_path, render_server_block};
 use crate::core::topology::{ClusterName, Topology};
@@ -9,7 +10,7 @@ use crate::host::init::sandbox::{Sandbox, WritablePaths};
 use crate::host::init::unit::{StartedWhen, Unit, unit_path};
 use crate::host::script::Script;
 
-/// Starts the path unit, now and at each boot.
+/// Adds the steps that start the path unit that watches `/etc/hosts`, and enable it at boot.
 pub fn add_start_steps(script: Script, topology: &Topology, server: &str) -> Script {
     script
         .set("names", path_unit_name(topology.cluster_name()))
@@ -18,7 +19,8 @@ pub fn add_start_steps(script: Script, topology: &Topology, server: &str) -> Scr
         .line(include_str!("watcher.sh"))
 }
 
-/// The unit that waits for changes of `/etc/hosts`. Names of clusters have no `@`, so no cluster's member has this name.
+/// The name of the path unit that waits for changes of `/etc/hosts`. Names of clusters have no `@`, so no cluster's
+/// member has this name.
 #[must_use]
 pub fn path_unit_name(cluster: &ClusterName) -> String {
     format!("etcd-hosts@{cluster}.path")
@@ -29,7 +31,7 @@ pub fn unit_paths(cluster: &ClusterName) -> [String; 2] {
     ["service", "path"].map(|kind| unit_path(&format!("etcd-hosts@{cluster}.{kind}")))
 }
 
-/// The units with their paths.
+/// Renders the watcher's service unit and path unit, each as a pair of file path and contents.
 #[must_use]
 pub fn render_units(cluster: &ClusterName, guard: &str) -> [(String, String); 2] {
     let [service, path] = unit_paths(cluster);

@@ -1,4 +1,5 @@
-//! Checks systemd's calendar expressions without systemd, so that a wrong one fails in the plan. The server's systemd makes the final check.
+//! Checks systemd's calendar expressions without systemd, so that a wrong one fails in the plan. The server's systemd
+//! makes the final check.
 
 /// Short names for a whole expression (`calendar_spec_from_string` in systemd's `shared/calendarspec.c`).
 const SHORTHANDS: [&str; 12] = [
@@ -25,10 +26,11 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// A message that says why the expression is invalid.
+/// Validates a systemd calendar expression.
 ///
 /// # Errors
-/// If systemd would not take it.
+///
+/// A message with the reason, if systemd would reject the expression.
 pub fn check(text: &str) -> Result<(), String> {
     let known = |c: char| c.is_ascii_alphanumeric() || " *,-/.:~_+".contains(c);
     if let Some(other) = text.chars().find(|c| !known(*c)) {
@@ -41,7 +43,7 @@ pub fn check(text: &str) -> Result<(), String> {
     if words.is_empty() {
         return Err("it is empty".to_owned());
     }
-    // The time zone is the server's to know.
+    // Only the server knows which time zones are valid.
     if words.len() > 1 && words.last().is_some_and(|word| starts_with_letter(word)) {
         words.pop();
     }
@@ -143,7 +145,7 @@ struct Component {
     name: &'static str,
     min: u64,
     max: u64,
-    /// Into how many parts one is divided.
+    /// The number of steps in one unit of this field: a million for seconds, which may have fractions, and otherwise 1.
     subdivisions: u64,
     /// Whether days are counted from the end of the month.
     counts_from_month_end: bool,
@@ -176,7 +178,8 @@ const fn component(name: &'static str, min: u64, max: u64) -> Component {
 }
 
 impl Component {
-    /// `*`, or numbers and ranges with commas between them, each with `/` and how often again.
+    /// Validates one field of a calendar expression: `*`, or a comma-separated list of numbers and ranges, each with an
+    /// optional `/step`.
     fn check(&self, text: &str) -> Result<(), String> {
         if text == "*" || text.split(',').all(|part| self.accepts_item(part) == Some(true)) {
             return Ok(());
@@ -202,7 +205,7 @@ impl Component {
         let again = match (again, last) {
             (Some(0), _) => return None,
             (Some(again), _) => again,
-            // Every second of it.
+            // A range of seconds without a step repeats every second.
             (None, Some(_)) if self.subdivisions > 1 => self.subdivisions,
             (None, _) => 0,
         };
@@ -215,7 +218,7 @@ impl Component {
         Some(within.contains(&first) && again <= self.max - self.min && repeats)
     }
 
-    /// Two digits are of this century or the last one.
+    /// Expands a two-digit year to one from 1970 to 2069. Other numbers and other fields stay unchanged.
     fn expand_two_digit_year(&self, number: u64) -> u64 {
         match number {
             0..70 if self.name == YEAR.name => number + 2000,
@@ -346,7 +349,7 @@ mod tests {
         assert!(check("often").unwrap_err().contains("hourly, daily"));
     }
 
-    /// Components that are right, or nearly so.
+    /// Generates calendar expressions that are valid or nearly valid.
     fn nearly_valid_expressions() -> impl Strategy<Value = String> {
         let number = prop_oneof![0u32..64, 1965u32..2205].prop_map(|number| number.to_string());
         let decimal = (0u32..61, 0u32..2_000_000).prop_map(|(integer, part)| format!("{integer}.{part}"));
@@ -400,7 +403,7 @@ mod tests {
             }
         }
 
-        /// Of what is near to an expression nothing is taken that systemd refuses.
+        /// The check accepts no nearly valid expression that systemd rejects.
         #[test]
         fn systemd_accepts_every_accepted_schedule(text in nearly_valid_expressions()) {
             if check(&text).is_ok() {

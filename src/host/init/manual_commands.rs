@@ -1,19 +1,19 @@
 //! Commands that messages tell a user to run on a server. PURE.
 //!
-//! A message may be about a server that was not reached. So a command for a member tries each init system in turn. k3s and adoption need only
-//! systemd's commands.
+//! A message may be about a server that was not reached. So a command for a member tries each init system in turn. k3s
+//! and adoption need only systemd's commands.
 
 use super::unit::unit_path;
 
-/// Has systemd read its unit files again.
+/// The command that makes systemd reload its unit files.
 pub const DAEMON_RELOAD: &str = "systemctl daemon-reload";
 
-/// With systemd. The service starts again at the next boot.
+/// Returns the systemd command that stops a unit. The service starts again at the next boot.
 pub fn stop(unit: &str) -> String {
     format!("systemctl stop {unit}")
 }
 
-/// With systemd or OpenRC. The name has no `.service`.
+/// Returns a command that stops a member's service under systemd or OpenRC. `service` has no `.service` suffix.
 pub fn stop_member(service: &str) -> String {
     format!("{} || rc-service {service} stop", stop(service))
 }
@@ -22,33 +22,34 @@ pub fn start(unit: &str) -> String {
     format!("systemctl start {unit}")
 }
 
-/// Prints the log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib` (`openrc/state.sh`).
-/// A wider pattern would match `/var/tmp`, where every user may write.
+/// Returns a command that prints a unit's log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib`
+/// (`openrc/state.sh`). A wider pattern would match `/var/tmp`, where every user may write.
 pub fn show_log(unit: &str) -> String {
     format!("journalctl -u {unit} || tail /var/l??/etcd-services/{unit}.log")
 }
 
-/// Also starts a service that does not run.
+/// Returns the systemd command that restarts a unit, or starts it if it is stopped.
 pub fn restart(unit: &str) -> String {
     format!("systemctl restart {unit}")
 }
 
-/// Has systemd forget that a unit failed. It would list the unit as failed even without the unit's file.
+/// Returns the command that clears a unit's failed state. Otherwise systemd lists the unit as failed even after its
+/// file is removed.
 pub fn reset_failed(unit: &str) -> String {
     format!("systemctl reset-failed {unit}")
 }
 
-/// Prints the properties of a unit.
+/// Returns the systemd command that prints a unit's properties.
 pub fn show_properties(unit: &str) -> String {
     format!("systemctl show {unit}")
 }
 
-/// Stops units for good, with systemd. Spaces separate their names.
+/// Returns the systemd command that stops and disables units. `units` is a list of names, separated by spaces.
 pub fn disable(units: &str) -> String {
     format!("systemctl disable --now {units}")
 }
 
-/// Stops units for good, with systemd or OpenRC.
+/// Returns a command that stops and disables units under systemd or OpenRC.
 pub fn disable_on_any_init_system(units: &[String]) -> String {
     let units = units.join(" ");
     format!(
@@ -57,7 +58,8 @@ pub fn disable_on_any_init_system(units: &[String]) -> String {
     )
 }
 
-/// Stops the units that match these patterns for good, and deletes their files. Those that a server does not have are passed over.
+/// Returns a command that stops, disables and deletes the units that match `patterns`. It skips those that the server
+/// does not have.
 pub fn remove(patterns: &[String]) -> String {
     format!(
         "(cd {} && for f in {}; do [ -e \"$f\" ] || continue; {}; rm -f \"$f\"; done)",
@@ -67,7 +69,7 @@ pub fn remove(patterns: &[String]) -> String {
     )
 }
 
-/// Prints the part of a service's main command that follows this argument.
+/// Returns a command that prints the part of a unit's `ExecStart` that follows `argument`.
 pub fn print_arguments_after(argument: &str, unit: &str) -> String {
     format!("sed -n 's/^ExecStart=.* {argument} //p' {}", unit_path(unit))
 }

@@ -29,38 +29,38 @@ SystemCallFilter=@system-service
 SystemCallFilter=~memfd_create
 UMask=0077";
 
-/// Where programs that are not static have their loader and libraries.
+/// The directories that hold the loader and the libraries of dynamically linked programs.
 const LIBRARY_DIRS: &str =
     "-/lib -/lib32 -/lib64 -/libx32 -/usr/lib -/usr/lib32 -/usr/lib64 -/usr/libx32 -/usr/local/lib";
 
-/// Folders that a service can write to, each a mount of its own, which `NoExecPaths=/` alone would leave out (seen with systemd 252).
+/// Directories that a service can write to, each a mount of its own, which `NoExecPaths=/` alone would leave out (seen
+/// with systemd 252).
 const WRITABLE_MOUNTS: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
 
 /// The rights of a service. The default has no capability, writes nowhere, and opens local and IP sockets.
 #[derive(Clone, Debug)]
 pub struct Sandbox<'a> {
-    /// The capabilities that it may have, by Linux's names.
+    /// The Linux capabilities that the service may have, separated by spaces.
     pub capabilities: &'a str,
-    /// A folder that it can't read. The folder may be missing.
+    /// A directory that the service can't read. It need not exist.
     pub inaccessible_dir: Option<&'a str>,
-    /// The places that it may write to.
     pub writable_paths: WritablePaths<'a>,
-    /// `None` if it may run every program.
+    /// The programs that the service may run. `None` allows every program.
     pub allowed_programs: Option<AllowedPrograms<'a>>,
-    /// Whether its user's shared memory is removed when it stops.
+    /// Whether the shared memory of the service's user is removed when the service stops.
     pub removes_ipc: bool,
-    /// The families of its sockets, by Linux's names.
+    /// The socket address families that the service may use, such as `AF_INET`.
     pub address_families: &'a str,
 }
 
-/// The places that a service may write to.
+/// The paths that a service may write to.
 #[derive(Clone, Debug)]
 pub enum WritablePaths<'a> {
-    /// Only its temporary files.
+    /// The service may write only its temporary files.
     Nowhere,
-    /// These folders. They may be missing.
+    /// The service may write to these directories. They need not exist.
     Dirs(&'a [&'a str]),
-    /// All of `/run`.
+    /// The service may write to all of `/run`.
     RunDir,
     Everywhere,
 }
@@ -68,13 +68,13 @@ pub enum WritablePaths<'a> {
 /// The programs that a service may run.
 #[derive(Clone, Debug)]
 pub struct AllowedPrograms<'a> {
-    /// Explains the limit to a reader of the file. The text begins with `#`.
+    /// A comment in the unit file that explains the restriction. The text begins with `#`.
     pub unit_file_comment: Option<&'a str>,
-    /// Whether it may run the system's programs. Otherwise it has only the shell.
+    /// Whether the service may run the programs in `/usr`, `/bin` and `/sbin`. Otherwise it may run only the shell.
     pub allows_system_programs: bool,
-    /// A further program, or a folder of them.
+    /// An additional program, or directory of programs, that the service may run.
     pub extra_path: Option<&'a str>,
-    /// The folders that it writes to. It runs nothing from there.
+    /// The directories that the service writes to, and therefore may not run programs from.
     pub no_exec_dirs: &'a [&'a str],
 }
 
@@ -91,9 +91,9 @@ impl Default for Sandbox<'_> {
     }
 }
 
-fn format_optional_paths(folders: &[&str]) -> String {
-    let folders: Vec<String> = folders.iter().map(|folder| format!("-{folder}")).collect();
-    folders.join(" ")
+fn format_optional_paths(dirs: &[&str]) -> String {
+    let dirs: Vec<String> = dirs.iter().map(|folder| format!("-{folder}")).collect();
+    dirs.join(" ")
 }
 
 impl fmt::Display for Sandbox<'_> {
@@ -104,7 +104,7 @@ impl fmt::Display for Sandbox<'_> {
         }
         match self.writable_paths {
             WritablePaths::Nowhere => {}
-            WritablePaths::Dirs(folders) => writeln!(f, "ReadWritePaths={}", format_optional_paths(folders))?,
+            WritablePaths::Dirs(dirs) => writeln!(f, "ReadWritePaths={}", format_optional_paths(dirs))?,
             WritablePaths::RunDir => writeln!(f, "ReadWritePaths=/run")?,
             WritablePaths::Everywhere => writeln!(f, "ProtectSystem=no")?,
         }

@@ -23,7 +23,7 @@ fn both_init_systems_have_every_documented_function() {
     }
 }
 
-/// Each time that systemd names is due, and no minute between two of them.
+/// OpenRC's calendar is due at each time that systemd computes, and at no minute in between.
 #[test]
 fn the_calendar_of_openrc_agrees_with_systemd() {
     let ask = r#"systemd-analyze calendar --iterations=9 --base-time=@1800000000 "$@" | sed -n 's/^ *\(Next elapse\|Iter.*[0-9]\): //p' | date -f - +%s"#;

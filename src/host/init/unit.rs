@@ -10,19 +10,20 @@ use super::sandbox::Sandbox;
 pub const MANAGED_BY_TERRAFORM_HEADER: &str =
     "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
 pub const UNIT_DIR: &str = "/etc/systemd/system";
-/// Reached once the network is configured.
+/// The systemd target that is reached once the network is configured.
 pub const NETWORK_ONLINE_TARGET: &str = "network-online.target";
-/// Reached once the clock is set.
+/// The systemd target that is reached once the clock is set.
 pub const TIME_SYNC_TARGET: &str = "time-sync.target";
 /// The units that load a firewall's rules at boot.
 pub const FIREWALL_UNITS: &str = "network-pre.target nftables.service firewalld.service";
 
-/// The file of the unit with this name.
+/// Returns the path of the unit file with this name.
 pub fn unit_path(name: &str) -> String {
     format!("{UNIT_DIR}/{name}")
 }
 
-/// The text of a drop-in at this path that keeps its unit from starting for as long as the file exists. `comment` says why.
+/// The text of a drop-in at this path that keeps its unit from starting for as long as the file exists. `comment` says
+/// why.
 pub fn start_blocking_drop_in(path: &str, comment: &str) -> String {
     format!("{comment}\n[Unit]\nConditionPathExists=!{path}\n")
 }
@@ -30,13 +31,13 @@ pub fn start_blocking_drop_in(path: &str, comment: &str) -> String {
 /// The moment at which a service counts as started.
 #[derive(Clone, Copy, Debug)]
 pub enum StartedWhen {
-    /// At once.
+    /// The service counts as started as soon as its process is forked (`Type=simple`).
     Forked,
-    /// Its program runs.
+    /// The service counts as started once its program has been executed (`Type=exec`).
     Executed,
-    /// Its program has said so.
+    /// The service counts as started once its program reports readiness (`Type=notify`).
     NotifiedReady,
-    /// Its program has ended.
+    /// The service counts as started once its program has exited (`Type=oneshot`).
     Finished,
 }
 
@@ -47,7 +48,8 @@ pub enum RestartPolicy {
     OnFailure,
 }
 
-/// A service, a timer or a watcher. [`Display`] gives its file. Times are as systemd reads them: `5`, `5s`, `1h`.
+/// A builder for the systemd unit file of a service, a timer or a path watcher. [`Display`] renders the file. Times are
+/// in systemd's syntax: `5`, `5s`, `1h`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Unit {
@@ -98,19 +100,19 @@ impl Unit {
         }
     }
 
-    /// A timer. It starts the service of the same name.
+    /// Creates a timer unit, which starts the service of the same name.
     pub fn timer(description: impl Display) -> Self {
         Self::new(description, "Timer", "timers.target").start_at_boot()
     }
 
-    /// Starts the service of the same name whenever a file changes.
+    /// Creates a path unit, which starts the service of the same name whenever `file` changes.
     pub fn path_watcher(description: impl Display, file: &str) -> Self {
         Self::new(description, "Path", "paths.target")
             .start_at_boot()
             .set("PathChanged", file)
     }
 
-    /// Can be enabled, to start at boot.
+    /// Adds an `[Install]` section, so that the unit can be enabled to start at boot.
     pub fn start_at_boot(self) -> Self {
         Self {
             can_start_at_boot: true,
@@ -118,13 +120,13 @@ impl Unit {
         }
     }
 
-    /// Has the shorter first comment of the units for k3s and for links.
+    /// Uses the shorter header comment that the units for k3s and for SSH links have.
     pub fn with_short_header(self) -> Self {
         let header = "# Managed by Terraform.";
         Self { header, ..self }
     }
 
-    /// Names a web page about the program.
+    /// Sets `Documentation` to the URL of a page about the program.
     pub fn documentation(self, url: &str) -> Self {
         self.set_in_unit_section("Documentation", url)
     }
@@ -141,27 +143,27 @@ impl Unit {
         self.set_in_unit_section("Before", unit)
     }
 
-    /// Starts only if the file system of this folder is mounted.
+    /// Lets the unit start only if the file system of this directory is mounted.
     pub fn requires_mounts_for(self, folder: impl Display) -> Self {
         self.set_in_unit_section("RequiresMountsFor", folder)
     }
 
-    /// May start any number of times in a row.
+    /// Disables systemd's start rate limit, so that the unit may start any number of times in a row.
     pub fn without_start_limit(self) -> Self {
         self.set_in_unit_section("StartLimitIntervalSec", 0)
     }
 
-    /// Explains the next setting to a reader of the file. The text begins with `#`.
+    /// Adds a comment to the unit file that explains the next setting. The text begins with `#`.
     pub fn comment(self, text: &str) -> Self {
         self.append_lines(format_args!("{text}\n"))
     }
 
-    /// Leaves an empty line.
+    /// Adds an empty line to the unit file.
     pub fn blank_line(self) -> Self {
         self.append_lines('\n')
     }
 
-    /// Runs as this user, in place of root.
+    /// Runs the service as this user instead of root.
     pub fn user(self, name: impl Display) -> Self {
         self.set("User", name)
     }
@@ -175,7 +177,7 @@ impl Unit {
         self.set("ExecStartPre", format_args!("+{command}"))
     }
 
-    /// The command of the main process.
+    /// Sets the command of the service's main process.
     pub fn exec_start(self, command: impl Display) -> Self {
         self.set("ExecStart", command)
     }
@@ -189,17 +191,17 @@ impl Unit {
         self.exec_reload("/bin/kill -HUP $MAINPID")
     }
 
-    /// Counts as active after its program has ended.
+    /// Keeps the service active after its program has exited.
     pub fn remain_after_exit(self) -> Self {
         self.set("RemainAfterExit", "yes")
     }
 
-    /// Has a folder of this name in `/run` while it runs. Other users can't read it.
+    /// Gives the service a directory of this name in `/run` while it runs. Other users can't read it.
     pub fn runtime_directory(self, name: impl Display) -> Self {
         self.set("RuntimeDirectory", name).set("RuntimeDirectoryMode", "0750")
     }
 
-    /// Starts again after an exit and a pause.
+    /// Restarts the service after the exits that `when` selects, with a delay of `pause`.
     pub fn restart(self, when: RestartPolicy, pause: &str) -> Self {
         let when = match when {
             RestartPolicy::Always => "always",
@@ -208,7 +210,7 @@ impl Unit {
         self.set("Restart", when).set("RestartSec", pause)
     }
 
-    /// Does not start again after this exit status.
+    /// Prevents a restart of the service after it exits with this status.
     pub fn no_restart_on_exit_status(self, status: u8) -> Self {
         self.set("RestartPreventExitStatus", status)
     }
@@ -222,11 +224,12 @@ impl Unit {
         self.set("TimeoutStopSec", time)
     }
 
-    pub fn max_open_files(self, most: u32) -> Self {
-        self.set("LimitNOFILE", most)
+    pub fn max_open_files(self, max: u32) -> Self {
+        self.set("LimitNOFILE", max)
     }
 
-    /// Runs containers. They outlive the service, have their own control groups, and inherit no low limits.
+    /// Configures a service that runs containers: they outlive the service, have their own control groups, and inherit
+    /// no low limits.
     pub fn as_container_runtime(self) -> Self {
         let unit = self
             .set("KillMode", "process")
@@ -249,17 +252,18 @@ impl Unit {
         self.set("SyslogIdentifier", name)
     }
 
-    /// Keeps the lines about each start and end out of the log. They would fill it if the service runs often.
+    /// Keeps systemd's messages about each start and exit out of the log. They would fill it if the service runs often.
     pub fn without_start_stop_logs(self) -> Self {
         self.set("LogLevelMax", "notice").set("SyslogLevel", "notice")
     }
 
-    /// Leaves processor and disk to other services first.
+    /// Lowers the service's CPU and disk priority.
     pub fn low_priority(self) -> Self {
         self.set("Nice", 10).set("IOSchedulingPriority", 7)
     }
 
-    /// Without this, systemd creates a slice for a name with an `@`, and that slice outlives the service.
+    /// Puts the service into `system.slice`. Otherwise systemd creates a slice for a name with an `@`, and that slice
+    /// outlives the service.
     pub fn without_own_slice(self) -> Self {
         self.set("Slice", "system.slice")
     }
@@ -273,32 +277,32 @@ impl Unit {
         self.append_lines(sandbox)
     }
 
-    /// A timer is due at the times of this calendar expression.
+    /// Makes the timer fire at the times of this calendar expression.
     pub fn on_calendar(self, expression: &str) -> Self {
         self.set("OnCalendar", expression)
     }
 
-    /// A timer is due after `first`, and then a `pause` after each run.
+    /// Makes the timer fire `first` after its activation, and then `pause` after each run.
     pub fn repeat_with_delay(self, first: &str, pause: &str) -> Self {
         self.set("OnActiveSec", first).set("OnUnitInactiveSec", pause)
     }
 
-    /// A timer waits a random time up to this one.
-    pub fn random_delay(self, most: &str) -> Self {
-        self.set("RandomizedDelaySec", most)
+    /// Delays each run of the timer by a random time up to `max`.
+    pub fn random_delay(self, max: &str) -> Self {
+        self.set("RandomizedDelaySec", max)
     }
 
-    /// A timer may be so late.
+    /// Sets how much later than scheduled the timer may fire.
     pub fn accuracy(self, time: &str) -> Self {
         self.set("AccuracySec", time)
     }
 
-    /// A timer makes up for a run that it missed while the server was off.
+    /// Makes the timer catch up on a run that it missed while the server was off.
     pub fn catch_up_missed_runs(self) -> Self {
         self.set("Persistent", "yes")
     }
 
-    /// A timer starts this service.
+    /// Sets the service that the timer starts.
     pub fn triggers_service(self, service: &str) -> Self {
         self.set("Unit", service)
     }

@@ -110,16 +110,16 @@ fn revoked_keys_are_rejected() {
             port,
         );
         // A revocation wins even if the key is known or pinned.
-        let judged = [
+        let refused_keys = [
             known.check_key(&key),
             known.with_pinned_key(key.clone(), "test").check_key(&key),
         ];
         let revoked = |verdict: &HostKeyCheckResult| matches!(verdict, HostKeyCheckResult::Revoked { revoking_line } if revoking_line == "known_hosts:2");
         assert!(
-            judged.iter().all(revoked) || !judged.iter().any(revoked),
-            "{names}: {judged:?}"
+            refused_keys.iter().all(revoked) || !refused_keys.iter().any(revoked),
+            "{names}: {refused_keys:?}"
         );
-        revoked(&judged[0])
+        revoked(&refused_keys[0])
     };
     for (names, host, port, expected) in [
         ("*", "h", 22, true),

@@ -1,7 +1,8 @@
-//! Differences between the systems that the provider runs on: local sockets, private files, and the paths of SSH's files.
+//! Differences between the systems that the provider runs on: local sockets, private files, and the paths of SSH's
+//! files.
 //!
-//! `unix` is for Linux and macOS, `windows` for Windows. Both offer the same names, and nothing else asks which system it is but Terraform's own
-//! socket in `plugin`.
+//! `unix` is for Linux and macOS, `windows` for Windows. Both offer the same names, and no other code depends on the
+//! system, except for Terraform's socket in `plugin`.
 
 #[cfg(unix)]
 mod unix;
@@ -20,7 +21,7 @@ pub use without_proc::*;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A path of the user's: `~/` is the home folder.
+/// Expands a leading `~/` in a path to the user's home directory.
 #[must_use]
 pub fn with_home(path: &str) -> PathBuf {
     match (path.strip_prefix("~/"), std::env::home_dir()) {
@@ -29,14 +30,14 @@ pub fn with_home(path: &str) -> PathBuf {
     }
 }
 
-/// The error for a file that another run of the provider is writing.
+/// Returns the error for a file that another run of the provider is writing.
 #[must_use]
 pub fn is_written(path: &Path) -> io::Error {
     let text = format!("another run is writing {}", path.display());
     io::Error::new(io::ErrorKind::ResourceBusy, text)
 }
 
-/// The physical memory that this process has, in bytes.
+/// Returns the physical memory that this process uses, in bytes.
 #[must_use]
 pub fn memory() -> Option<u64> {
     u64::try_from(memory_stats::memory_stats()?.physical_mem).ok()

@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The platform-specific code for Linux and macOS.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
@@ -18,7 +18,7 @@ pub type Socket = std::os::unix::net::UnixStream;
 /// One end of a pair of local sockets, for tokio.
 pub type Stream = tokio::net::UnixStream;
 
-/// Two local sockets that are connected with each other.
+/// Creates two local sockets that are connected with each other.
 ///
 /// # Errors
 /// If the system has no more sockets.
@@ -48,17 +48,18 @@ pub fn acknowledge_now(connection: &tokio::net::TcpStream) {
 #[cfg(not(target_os = "linux"))]
 pub fn acknowledge_now(_connection: &tokio::net::TcpStream) {}
 
-/// Whether a socket that polls as writable takes `bytes` at once. `other` is the other end of its pair, where the bytes wait.
+/// Whether a socket that polls as writable accepts `bytes` in one write. `other` is the other end of its pair.
 ///
-/// A local socket on Linux polls as writable only if a quarter of its buffer is taken at most. Elsewhere 2 KiB of room are enough for that, so
-/// what waits is counted.
+/// Always true on Linux, where a local socket polls as writable only if at most a quarter of its buffer is used. On
+/// other systems 2 KiB of free space are enough for that, so they count the unread bytes.
 #[cfg(target_os = "linux")]
 #[must_use]
 pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {
     true
 }
 
-/// Whether a socket that polls as writable takes `bytes` at once. `other` is the other end of its pair, where the bytes wait.
+/// Whether a socket that polls as writable accepts `bytes` in one write. `other` is the other end of its pair, which
+/// holds the unread bytes.
 #[cfg(not(target_os = "linux"))]
 #[must_use]
 pub fn has_room_for(other: &Stream, bytes: usize) -> bool {
@@ -67,7 +68,7 @@ pub fn has_room_for(other: &Stream, bytes: usize) -> bool {
     waiting.saturating_add(bytes) <= BUFFER
 }
 
-/// A socket for clients of this user's, in a folder of its own that no other user can enter. Both go away with it.
+/// A Unix socket that only this user can connect to, in its own private directory. Both are removed when it is dropped.
 #[derive(Debug)]
 pub struct PrivateSocket {
     listener: UnixListener,
@@ -76,10 +77,11 @@ pub struct PrivateSocket {
 }
 
 impl PrivateSocket {
-    /// Listens at `name` in a new folder for temporary files.
+    /// Listens on a socket called `name` in a new temporary directory.
     ///
     /// # Errors
-    /// If the folder or the socket can't be made, with the path.
+    ///
+    /// If the directory or the socket can't be created. The error names the path.
     pub fn bind(prefix: &str, name: &'static str) -> io::Result<Self> {
         let mut private = tempfile::Builder::new();
         private.prefix(prefix).permissions(Permissions::from_mode(0o700));
@@ -95,30 +97,34 @@ impl PrivateSocket {
         self.folder.path().join(self.name)
     }
 
-    /// The next client.
+    /// Accepts the next client connection.
     ///
     /// # Errors
-    /// If the system can't take it, such as where no descriptor is left.
+    ///
+    /// If the system can't accept it, for example without a free file descriptor.
     pub async fn accept(&self) -> io::Result<Stream> {
         self.listener.accept().await.map(|(stream, _)| stream)
     }
 }
 
-/// Makes a folder, and those above it, that only this user can enter.
+/// Creates a directory and its parents, accessible only to this user.
 ///
 /// # Errors
-/// If one can't be made.
+///
+/// If a directory can't be created.
 pub fn create_private_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// A folder for temporary files that outlive their process, which only this user can enter. All processes of a run find the same one.
+/// Returns a directory for temporary files that outlive their process, accessible only to this user. All processes of a
+/// run get the same one.
 ///
 /// # Errors
-/// If it can't be made.
+///
+/// If it can't be created.
 pub fn private_temporary_folder(name: &str) -> io::Result<PathBuf> {
     let folder_in = |variable: &str| std::env::var_os(variable).filter(|path| Path::new(path).is_absolute());
-    // Another user may have taken the name in the folder that all users share.
+    // Another user may have taken the name in the directory that all users share.
     let places = [
         folder_in("XDG_RUNTIME_DIR").map(PathBuf::from),
         Some(std::env::temp_dir()),
@@ -143,7 +149,7 @@ fn is_private(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The process that has started this one: its number, and when it began, since numbers are used again.
+/// Identifies the parent process by its ID and its start time, since IDs are reused.
 #[cfg(not(target_os = "macos"))]
 #[must_use]
 pub fn parent() -> Option<String> {
@@ -155,7 +161,7 @@ pub fn parent() -> Option<String> {
     Some(format!("{number}-{begun}"))
 }
 
-/// The command line of the process that has started this one.
+/// Returns the command line of the parent process.
 #[cfg(not(target_os = "macos"))]
 #[must_use]
 pub fn parent_arguments() -> Option<Vec<String>> {
@@ -168,7 +174,8 @@ pub fn parent_arguments() -> Option<Vec<String>> {
     Some(line.split_terminator('\0').map(str::to_owned).collect())
 }
 
-/// Makes a file that only this user can read. It is locked while open, which tells a file in use from the leftover of a killed run.
+/// Makes a file that only this user can read. It is locked while open, which tells a file in use from the leftover of a
+/// killed run.
 ///
 /// # Errors
 /// [`ErrorKind::AlreadyExists`] if there is one, and whatever the system says.
@@ -179,16 +186,17 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Has a private file be read-only, or not.
+/// Makes a private file read-only, or writable again.
 ///
 /// # Errors
-/// If it is not there, or is not this user's.
+///
+/// If the file does not exist, or belongs to another user.
 pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
     let mode = if read_only { 0o400 } else { 0o600 };
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-/// Deletes what a run of ours that was killed has left at `path`.
+/// Deletes the file that a killed run of the provider has left at `path`.
 ///
 /// # Errors
 /// If another run is writing it, or if it is not this user's own plain file.
@@ -217,7 +225,7 @@ pub fn delete_left_over(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Has the disk keep what was renamed in a folder.
+/// Syncs a directory, so that renames in it survive a power failure.
 ///
 /// # Errors
 /// If the disk fails.
@@ -225,7 +233,7 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The bytes that are free where a file is.
+/// Returns the free bytes on the file system that holds `path`.
 ///
 /// # Errors
 /// If there is no such file.
@@ -234,13 +242,13 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// The machine's own file of known host keys.
+/// Returns the path of the system-wide known_hosts file.
 #[must_use]
 pub fn system_known_hosts() -> PathBuf {
     PathBuf::from("/etc/ssh/ssh_known_hosts")
 }
 
-/// A command that has the shell run a line.
+/// Builds a command that runs `line` in the local shell.
 #[must_use]
 pub fn shell_line(line: &str) -> std::process::Command {
     let mut command = std::process::Command::new("/bin/sh");
@@ -248,13 +256,14 @@ pub fn shell_line(line: &str) -> std::process::Command {
     command
 }
 
-/// Whether there is an ssh-agent to ask.
+/// Whether an ssh-agent is available.
 #[must_use]
 pub fn has_agent() -> bool {
     std::env::var_os("SSH_AUTH_SOCK").is_some()
 }
 
-/// Has `connect` connect to a private socket. Returns that connection, and one to the SSH agent.
+/// Puts the caller between an SSH library and the agent: calls `connect` with the path of a private socket. Returns
+/// that connection, and one to the SSH agent.
 ///
 /// # Errors
 /// If either can't be made.

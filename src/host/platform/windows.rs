@@ -1,4 +1,5 @@
-//! Windows. Local sockets are connections of the loopback, and a file's folder says who may read it.
+//! The platform-specific code for Windows. Local sockets are TCP connections over loopback, and a file inherits its
+//! permissions from its directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,14 +16,14 @@ pub type Stream = tokio::net::TcpStream;
 
 /// The buffer size of a socket pair.
 const BUFFER: usize = 1024 * 1024;
-/// `FILE_SHARE_READ | FILE_SHARE_DELETE`: others may read and rename a file meanwhile, and not write to it.
+/// `FILE_SHARE_READ | FILE_SHARE_DELETE`: other processes may read and rename an open file, but not write to it.
 const SHARED: u32 = 0x1 | 0x4;
-/// `ERROR_SHARING_VIOLATION`.
+/// The Windows error code `ERROR_SHARING_VIOLATION`, for a file that another process has open.
 const IN_USE: i32 = 32;
 /// Where Windows' own ssh-agent listens.
 const AGENT: &str = r"\\.\pipe\openssh-ssh-agent";
 
-/// Two local sockets that are connected with each other.
+/// Creates two local sockets that are connected with each other.
 ///
 /// # Errors
 /// If the system has no more sockets.
@@ -52,12 +53,12 @@ pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {
     true
 }
 
-/// A socket for clients of this user's alone. There is none on Windows.
+/// A Unix socket that only this user can connect to. Windows has none, so this type has no values.
 #[derive(Debug)]
 pub enum PrivateSocket {}
 
 impl PrivateSocket {
-    /// Says that there is none.
+    /// Fails, because Unix sockets are not available on Windows.
     ///
     /// # Errors
     /// Always.
@@ -71,7 +72,7 @@ impl PrivateSocket {
         match *self {}
     }
 
-    /// The next client.
+    /// Accepts the next client connection. It can't be called, since the type has no values on Windows.
     ///
     /// # Errors
     /// None.
@@ -80,7 +81,7 @@ impl PrivateSocket {
     }
 }
 
-/// Makes a folder, and those above it. It inherits its permissions.
+/// Creates a directory and its parents, with inherited permissions.
 ///
 /// # Errors
 /// If one can't be made.
@@ -88,7 +89,8 @@ pub fn create_private_folder(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)
 }
 
-/// A folder for temporary files that outlive their process. The user's own folder for these is private.
+/// Returns a directory for temporary files that outlive their process. It is in the user's temporary directory, which
+/// is private.
 ///
 /// # Errors
 /// If it can't be made.
@@ -107,7 +109,7 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).share_mode(SHARED).open(path)
 }
 
-/// Has a file be read-only, or not.
+/// Makes a file read-only, or writable again.
 ///
 /// # Errors
 /// If it is not there, or this user may not change it.
@@ -117,7 +119,7 @@ pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
     std::fs::set_permissions(path, permissions)
 }
 
-/// Deletes what a run of ours that was killed has left at `path`.
+/// Deletes the file that a killed run of the provider has left at `path`.
 ///
 /// # Errors
 /// If another run is writing it.
@@ -130,7 +132,7 @@ pub fn delete_left_over(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Windows keeps what was renamed by itself.
+/// Does nothing, since Windows needs no directory sync to keep a rename.
 ///
 /// # Errors
 /// None.
@@ -138,7 +140,7 @@ pub fn sync_folder(_path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The bytes that are free where a file is.
+/// Returns the free bytes on the file system that holds `path`.
 ///
 /// # Errors
 /// If there is no such file.
@@ -146,14 +148,14 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
     fs4::available_space(path.parent().unwrap_or(path))
 }
 
-/// The machine's own file of known host keys.
+/// Returns the path of the system-wide known_hosts file.
 #[must_use]
 pub fn system_known_hosts() -> PathBuf {
     let data = std::env::var_os("ProgramData").unwrap_or_else(|| r"C:\ProgramData".into());
     PathBuf::from(data).join(r"ssh\ssh_known_hosts")
 }
 
-/// A command that has the shell run a line.
+/// Builds a command that runs `line` in the local shell.
 #[must_use]
 pub fn shell_line(line: &str) -> std::process::Command {
     use std::os::windows::process::CommandExt as _;
@@ -162,13 +164,13 @@ pub fn shell_line(line: &str) -> std::process::Command {
     command
 }
 
-/// Whether there is an ssh-agent to ask.
+/// Whether an ssh-agent is available.
 #[must_use]
 pub fn has_agent() -> bool {
     std::env::var_os("SSH_AUTH_SOCK").is_some() || fs::exists(AGENT).unwrap_or(false)
 }
 
-/// Agents on Windows have no socket.
+/// Fails, because SSH agents on Windows have no socket to intercept.
 ///
 /// # Errors
 /// Always.

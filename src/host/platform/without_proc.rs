@@ -1,8 +1,9 @@
-//! The process that has started this one, on systems without `/proc`.
+//! Information about the parent process, on systems without `/proc`.
 
 use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
-/// Asks for two processes only, since a list of all would slow each start.
+/// Loads the requested details of the parent process, and passes it to `read`. It queries only two processes, since
+/// listing all would slow each start.
 fn of_parent<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
     let (mut system, own) = (System::new(), sysinfo::get_current_pid().ok()?);
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, ProcessRefreshKind::nothing());
@@ -11,7 +12,7 @@ fn of_parent<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) ->
     system.process(parent).map(read)
 }
 
-/// Its number, and when it began, since numbers are used again.
+/// Identifies the parent process by its ID and its start time, since IDs are reused.
 #[must_use]
 pub fn parent() -> Option<String> {
     of_parent(ProcessRefreshKind::nothing(), |parent| {
@@ -19,7 +20,7 @@ pub fn parent() -> Option<String> {
     })
 }
 
-/// Its command line.
+/// Returns the command line of the parent process.
 #[must_use]
 pub fn parent_arguments() -> Option<Vec<String>> {
     let wanted = ProcessRefreshKind::nothing().with_cmd(UpdateKind::Always);

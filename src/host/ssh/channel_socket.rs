@@ -1,4 +1,4 @@
-//! The two ends of a channel's local socket.
+//! The two ends of the local socket pair that represents an SSH channel.
 
 use std::io;
 use std::pin::Pin;
@@ -10,23 +10,25 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::host::platform::{Socket, Stream, socket_pair};
 
+/// The caller's end of an SSH channel, as an asynchronous stream.
 #[derive(Debug)]
 pub struct ChannelStream {
-    /// Goes before the stream does: so the other end knows that one which ended is gone altogether.
+    /// Dropped before `stream`, so that the I/O thread can distinguish a dropped stream from one that only shut down
+    /// its writing side.
     _alive_token: Arc<()>,
     stream: Stream,
-    /// Its place among the channels of its connection, where those are counted.
+    /// The channel's slot among the limited sessions of its connection, if those are counted.
     pub(in crate::host) session_slot: Option<OwnedSemaphorePermit>,
 }
 
-/// The end of the thread that carries the bytes.
+/// The end of a channel's socket pair that the SSH I/O thread holds.
 #[derive(Debug)]
 pub(super) struct IoThreadEnd {
     pub(super) socket: Socket,
     caller_alive_token: Weak<()>,
 }
 
-/// Both ends, neither of which blocks.
+/// Creates the caller's end and the I/O thread's end of a channel. Both are nonblocking.
 pub(super) fn channel_socket_pair() -> io::Result<(ChannelStream, IoThreadEnd)> {
     let (near, socket) = socket_pair()?;
     near.set_nonblocking(true)?;
@@ -48,7 +50,8 @@ pub(super) fn channel_socket_pair() -> io::Result<(ChannelStream, IoThreadEnd)> 
 }
 
 impl IoThreadEnd {
-    /// Whether the caller has dropped its end, and not only shut down its writing. Systems differ in whether a socket tells that.
+    /// Whether the caller has dropped its end, and not only shut down its writing side. Not every system's sockets
+    /// report the difference.
     pub(super) fn caller_dropped_stream(&self) -> bool {
         self.caller_alive_token.strong_count() == 0
     }

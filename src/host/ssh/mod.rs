@@ -1,7 +1,8 @@
 //! One SSH connection: a thread that owns libssh2's session, and the handle to it.
 //!
-//! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an ordinary tokio
-//! stream. So the system does the flow control, and only that thread calls libssh2, which is not thread-safe.
+//! Every channel is a pair of local sockets: the thread copies bytes between its end and libssh2, the caller has the
+//! other end as an ordinary tokio stream. So the system does the flow control, and only that thread calls libssh2,
+//! which is not thread-safe.
 
 mod channel_socket;
 mod libssh2;
@@ -29,7 +30,7 @@ pub(super) use transport::{AuthOutcome, RemainingAuthMethods, Transport, Transpo
 
 pub(super) type Session = libssh2::Libssh2;
 
-/// An authenticated connection. Dropping it ends it.
+/// A handle to an authenticated SSH connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct Ssh {
     channel_requests: Option<Sender<OpenChannelRequest>>,
@@ -38,7 +39,7 @@ pub(super) struct Ssh {
     is_forwarding_prohibited: AtomicBool,
 }
 
-/// The far end of a channel.
+/// What an SSH channel connects to on the server: a command or a TCP address.
 #[derive(Debug)]
 enum ChannelDestination {
     Command(String),
@@ -53,18 +54,19 @@ struct OpenChannelRequest {
     open_result: oneshot::Sender<Result<(), String>>,
 }
 
-/// A command that runs over there. Bytes may be written before it is known to run: they travel along.
+/// A command that runs on the server. Its input may be written before its start is confirmed, which saves a round trip.
 #[derive(Debug)]
 pub(super) struct RemoteCommand {
-    /// Its standard input and output.
+    /// The command's standard input and output.
     pub stdio: ChannelStream,
     pub stderr: ChannelStream,
-    /// Whether it could be started; the error is the peer's or libssh2's.
+    /// Receives whether the command could be started. The error text is the server's or libssh2's.
     pub start_result: oneshot::Receiver<Result<(), String>>,
 }
 
 impl Ssh {
-    /// Takes over an authenticated session, which is connected by `wire` (a clone of the session's own).
+    /// Starts the thread that serves an authenticated session. `session_socket` is a clone of the socket that the
+    /// session uses.
     ///
     /// # Errors
     /// When the system has no more sockets or threads.
@@ -98,7 +100,7 @@ impl Ssh {
         })
     }
 
-    /// Whether it is known that the server opens no TCP connections for us.
+    /// Whether the server is known to prohibit TCP forwarding.
     pub(super) fn is_forwarding_prohibited(&self) -> bool {
         self.is_forwarding_prohibited.load(Ordering::Relaxed)
     }
@@ -107,18 +109,18 @@ impl Ssh {
         self.is_forwarding_prohibited.store(true, Ordering::Relaxed);
     }
 
-    /// How the connection ended, if it did.
+    /// The connection's shared status, which has the reason if it has closed.
     pub(super) fn status(&self) -> &Arc<ConnectionStatus> {
         &self.status
     }
 
-    /// Ends the connection, because the peer is not to be listened to any longer.
+    /// Aborts the connection with this reason, because the server's data can no longer be trusted.
     pub(super) fn abort(&self, reason: impl Into<String>) {
         self.status.abort(reason);
         self.wake_io_thread();
     }
 
-    /// Starts a command over there.
+    /// Starts a command on the server.
     ///
     /// # Errors
     /// When the connection has ended, or the system has no more sockets.
@@ -133,7 +135,8 @@ impl Ssh {
         })
     }
 
-    /// Opens a TCP connection from over there.
+    /// Opens a TCP connection from the server to `host` and `port`. Returns the stream, and a receiver for whether it
+    /// opened.
     ///
     /// # Errors
     /// When the connection has ended, or the system has no more sockets.

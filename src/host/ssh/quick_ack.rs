@@ -1,7 +1,8 @@
 //! Reads from a TCP connection, and acknowledges each read at once.
 //!
-//! Until a command starts, sshd sends a second small packet only after the first one is acknowledged (Nagle's algorithm). Linux delays that
-//! acknowledgement by 40 ms or more. Each login has such a pair: the server's host keys, and the confirmation of the first channel.
+//! Until a command starts, sshd sends a second small packet only after the first one is acknowledged (Nagle's
+//! algorithm). Linux delays that acknowledgement by 40 ms or more. Each login has such a pair: the server's host keys,
+//! and the confirmation of the first channel.
 
 use std::io;
 use std::pin::Pin;

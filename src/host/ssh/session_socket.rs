@@ -1,6 +1,8 @@
-//! A session's transport: a pair of local sockets. libssh2 has one end; the other is carried to and from the peer.
+//! The local socket pair under an SSH session. libssh2 has one end, and a task copies bytes between the other end and
+//! the server.
 //!
-//! libssh2 must get each packet out whole. A TCP connection that polls as writable may take half of one; one of these takes all of it.
+//! libssh2 must write each packet whole. A TCP connection that polls as writable may accept half a packet, but such a
+//! local socket accepts all of it.
 
 use std::io::{self, Write as _};
 use std::sync::{Arc, Weak};
@@ -11,30 +13,31 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _,
 use super::ConnectionStatus;
 use crate::host::platform::{Socket, Stream, has_room_for, socket_pair};
 
-/// Bytes that are carried at once between a peer and its session.
+/// How many bytes are copied at once between the server and the session's socket.
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
-/// The longest packet of SSH's that libssh2 writes, with room to spare: 32 KiB of a channel and what is around them.
+/// An upper bound on the SSH packets that libssh2 writes: 32 KiB of channel data, plus overhead.
 const MAX_PACKET_BYTES: usize = 40 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct SessionSocket {
-    /// For libssh2. It blocks.
+    /// The blocking socket that libssh2 reads and writes.
     pub socket: Socket,
-    /// Can be read each time that bytes from the peer have got into `socket`. libssh2 takes in all that is there, for whichever channel it is,
-    /// so `socket` alone does not tell that a channel has something new.
+    /// Becomes readable each time that bytes from the server have arrived in `socket`. libssh2 reads all available
+    /// bytes, for whichever channel, so polling `socket` alone does not show that a channel has new data.
     pub(super) data_arrived_signal: Socket,
-    /// The other end, as long as it is carried.
+    /// The other end of the socket pair, as long as the relay task runs.
     relay_end: Weak<Stream>,
 }
 
 impl SessionSocket {
-    /// A wire whose other end is carried to and from `peer`, until either ends or the peer has sent too much.
+    /// Creates the socket pair, and a task that relays bytes between it and `peer` until either closes or the peer has
+    /// sent too much.
     ///
     /// # Errors
     /// If the system has no more sockets.
     pub(crate) fn connected_to(
         peer: impl AsyncRead + AsyncWrite + Send + 'static,
-        fate: Arc<ConnectionStatus>,
+        status: Arc<ConnectionStatus>,
     ) -> io::Result<Self> {
         let (socket, other) = socket_pair()?;
         other.set_nonblocking(true)?;
@@ -42,16 +45,16 @@ impl SessionSocket {
         let (data_arrived_signal, tell) = socket_pair()?;
         data_arrived_signal.set_nonblocking(true)?;
         tell.set_nonblocking(true)?;
-        let wire = Self {
+        let session_socket = Self {
             socket,
             data_arrived_signal,
             relay_end: Arc::downgrade(&other),
         };
-        tokio::spawn(relay_bytes(peer, other, tell, fate));
-        Ok(wire)
+        tokio::spawn(relay_bytes(peer, other, tell, status));
+        Ok(session_socket)
     }
 
-    /// Another hold of the same end.
+    /// Creates another handle to the same socket.
     ///
     /// # Errors
     /// If the system has no more descriptors.
@@ -63,28 +66,33 @@ impl SessionSocket {
         })
     }
 
-    /// Whether it takes a whole packet now.
+    /// Whether the socket accepts a whole SSH packet without blocking.
     pub(super) fn can_send_whole_packet(&self) -> bool {
         let mut polled = [PollFd::new(&self.socket, PollFlags::OUT)];
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         poll(&mut polled, Some(&now)).is_ok()
             && polled[0].revents().contains(PollFlags::OUT)
-            // Once nothing carries them, it doesn't matter what becomes of bytes.
+            // Once the relay task has ended, it doesn't matter what becomes of the bytes.
             && self.relay_end.upgrade().is_none_or(|other| has_room_for(&other, MAX_PACKET_BYTES))
     }
 }
 
-async fn relay_bytes(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<ConnectionStatus>) {
+async fn relay_bytes(
+    peer: impl AsyncRead + AsyncWrite,
+    local: Arc<Stream>,
+    tell: Socket,
+    status: Arc<ConnectionStatus>,
+) {
     let (from_peer, mut to_peer) = tokio::io::split(peer);
     let mut from_peer = BufReader::with_capacity(COPY_BUFFER_BYTES, from_peer);
     let inbound = async {
-        while fate.abort_reason().is_none() {
+        while status.abort_reason().is_none() {
             let bytes = from_peer.fill_buf().await?;
             let count = bytes.len();
             if count == 0 {
                 break;
             }
-            fate.record_received(count);
+            status.record_received(count);
             write_all_and_signal(&local, &tell, bytes).await?;
             from_peer.consume(count);
         }
@@ -103,11 +111,11 @@ async fn relay_bytes(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell
     };
     tokio::select! {
         result = inbound => match result {
-            Ok(()) => fate.record_close_reason("the server closed the connection"),
-            Err(error) => fate.record_close_reason(error.to_string()),
+            Ok(()) => status.record_close_reason("the server closed the connection"),
+            Err(error) => status.record_close_reason(error.to_string()),
         },
         result = outbound => if let Err(error) = result {
-            fate.record_close_reason(error.to_string());
+            status.record_close_reason(error.to_string());
         },
     }
 }
@@ -128,7 +136,7 @@ async fn write_all_and_signal(local: &Stream, mut tell: &Socket, mut bytes: &[u8
         match local.try_write(bytes) {
             Ok(count) => {
                 bytes = &bytes[count..];
-                // If it has no room, it can be read already.
+                // If the signal socket is full, it is readable already.
                 let _ = tell.write(&[1]);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -146,17 +154,17 @@ mod tests {
 
     use super::*;
 
-    /// A peer that takes nothing: whatever the buffers hold, no packet may go out in halves.
+    /// Even if the peer reads nothing and the buffers fill up, no packet may be written in part.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_socket_with_room_takes_a_complete_packet() {
         let (peer, _silent) = tokio::io::duplex(1);
-        let wire = SessionSocket::connected_to(peer, Arc::default()).expect("sockets");
-        wire.socket.set_nonblocking(true).expect("set");
+        let session_socket = SessionSocket::connected_to(peer, Arc::default()).expect("sockets");
+        session_socket.socket.set_nonblocking(true).expect("set");
         let packet = vec![7; MAX_PACKET_BYTES];
         let mut sent = 0;
-        while wire.can_send_whole_packet() {
+        while session_socket.can_send_whole_packet() {
             assert_eq!(
-                (&wire.socket).write(&packet).expect("room"),
+                (&session_socket.socket).write(&packet).expect("room"),
                 MAX_PACKET_BYTES,
                 "after {sent} packets"
             );

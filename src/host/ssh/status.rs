@@ -1,7 +1,7 @@
-//! How a connection ended, and how many received bytes were never delivered.
+//! Tracks why an SSH connection closed, and how many received bytes were never delivered.
 //!
-//! libssh2 keeps unrequested packets without a limit. A peer could fill the memory with them, even before it shows a host key. So this module
-//! compares the bytes received with the bytes delivered.
+//! libssh2 keeps unrequested packets without a limit. A peer could fill the memory with them, even before it shows a
+//! host key. So this module compares the bytes received with the bytes delivered.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,31 +13,32 @@ const MAX_BYTES_BEFORE_LOGIN: u64 = 1 << 20;
 /// The limit on undelivered bytes after login: SSH's own packets, and up to 2 MiB for each unread channel.
 const MAX_UNDELIVERED_BYTES: u64 = 16 << 20;
 
-/// After so many bytes too many the memory is looked at, and again after as many more. libssh2 may need four times as much for small packets.
+/// The process's memory is checked each time that the undelivered bytes have grown by this amount. For small packets,
+/// libssh2 may need four times as much memory.
 const MEMORY_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
-/// How much more memory this process may take while a server sends more than is handed on, in bytes.
+/// How much the memory of this process may grow while a server sends more bytes than are delivered.
 const MAX_MEMORY_GROWTH_BYTES: u64 = 32 << 20;
 
-/// How a connection ended, if it did.
+/// The shared status of an SSH connection: why it closed, and the byte counts that detect a server that floods it.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionStatus {
     close_reason: OnceLock<String>,
     is_aborted: AtomicBool,
-    /// Another connection would end in the same way.
+    /// Whether a new connection would fail in the same way, so that a retry is useless.
     is_permanent_failure: AtomicBool,
     is_logged_in: AtomicBool,
-    /// Bytes that came from the peer, since the login once that is through.
+    /// The bytes received from the server. The count restarts when the login completes.
     received_bytes: AtomicU64,
-    /// Bytes of channels that were handed on.
+    /// The bytes of channel data that were delivered to callers.
     delivered_bytes: AtomicU64,
-    /// At how many bytes too many the memory is looked at next.
+    /// The number of undelivered bytes at which the process's memory is checked next.
     next_memory_check_at_bytes: AtomicU64,
-    /// The memory of this process at the first look.
+    /// The memory of this process at the first check, in bytes.
     baseline_memory: OnceLock<u64>,
 }
 
 impl ConnectionStatus {
-    /// Keeps the first reason that is given.
+    /// Records why the connection closed. Only the first reason is kept.
     pub(crate) fn record_close_reason(&self, reason: impl Into<String>) {
         // A second reason only follows from the first.
         let _ = self.close_reason.set(reason.into());
@@ -48,13 +49,13 @@ impl ConnectionStatus {
         self.close_reason.get().map(String::as_str)
     }
 
-    /// Seals it, because the peer is not to be listened to any longer.
+    /// Marks the connection as aborted by the provider, with this reason. No more data from the server is read.
     pub(crate) fn abort(&self, reason: impl Into<String>) {
         self.record_close_reason(reason);
         self.is_aborted.store(true, Ordering::Release);
     }
 
-    /// Notes that another connection would end in the same way.
+    /// Records that a new connection would fail in the same way.
     pub(crate) fn mark_permanent_failure(&self) {
         self.is_permanent_failure.store(true, Ordering::Release);
     }
@@ -63,7 +64,7 @@ impl ConnectionStatus {
         self.is_permanent_failure.load(Ordering::Acquire)
     }
 
-    /// Whether we ended it, and why.
+    /// The reason for which the provider aborted the connection. `None` if it did not.
     pub(crate) fn abort_reason(&self) -> Option<&str> {
         self.close_reason().filter(|_| self.is_aborted.load(Ordering::Acquire))
     }
@@ -73,7 +74,7 @@ impl ConnectionStatus {
         self.is_logged_in.store(true, Ordering::Release);
     }
 
-    /// So many bytes came from the peer. Ends the connection if they are too many.
+    /// Counts bytes received from the server, and aborts the connection if they exceed a limit.
     pub(crate) fn record_received(&self, count: usize) {
         self.record_received_with_memory(count, platform::memory);
     }
@@ -82,25 +83,26 @@ impl ConnectionStatus {
         let came = self.received_bytes.fetch_add(count as u64, Ordering::Relaxed) + count as u64;
         if !self.is_logged_in.load(Ordering::Acquire) {
             if came > MAX_BYTES_BEFORE_LOGIN {
-                let most = MAX_BYTES_BEFORE_LOGIN >> 10;
+                let max = MAX_BYTES_BEFORE_LOGIN >> 10;
                 self.abort(format!(
-                    "the server sent more than {most} KiB before the login was complete"
+                    "the server sent more than {max} KiB before the login was complete"
                 ));
             }
             return;
         }
         let handed_on = self.delivered_bytes.load(Ordering::Relaxed);
-        // A packet of SSH's may be as long again as what it carries, where that is little.
+        // For small payloads, SSH's overhead may be as large as the payload.
         let surely = came.saturating_sub(2 * handed_on) > MAX_UNDELIVERED_BYTES;
         if surely || self.exceeds_memory_growth_limit(came.saturating_sub(handed_on), memory) {
-            let most = MAX_UNDELIVERED_BYTES >> 20;
+            let max = MAX_UNDELIVERED_BYTES >> 20;
             self.abort(format!(
-                "the server sent more than {most} MiB that the provider had not requested"
+                "the server sent more than {max} MiB that the provider had not requested"
             ));
         }
     }
 
-    /// Whether what may be packets that nothing asks for has filled the memory of this process. In a long transfer they could hide among the others.
+    /// Whether the process's memory has grown too much while undelivered bytes piled up. This detects unrequested
+    /// packets that hide in a long transfer. `more` is the number of undelivered bytes.
     fn exceeds_memory_growth_limit(&self, more: u64, memory: impl FnOnce() -> Option<u64>) -> bool {
         let look_at = self
             .next_memory_check_at_bytes
@@ -112,12 +114,12 @@ impl ConnectionStatus {
         self.next_memory_check_at_bytes
             .store(more + MEMORY_CHECK_INTERVAL_BYTES, Ordering::Relaxed);
         let Some(memory) = memory() else { return false };
-        // The first look is what the later ones are compared with.
+        // The first check sets the baseline for the later ones.
         let before = self.baseline_memory.get_or_init(|| memory);
         memory > before + MAX_MEMORY_GROWTH_BYTES
     }
 
-    /// So many bytes of channels were handed on.
+    /// Counts bytes of channel data that were delivered to callers.
     pub(crate) fn record_delivered(&self, count: usize) {
         self.delivered_bytes.fetch_add(count as u64, Ordering::Relaxed);
     }
@@ -129,15 +131,15 @@ mod tests {
 
     #[test]
     fn unrequested_data_ends_the_connection() {
-        let fate = ConnectionStatus::default();
-        fate.record_received(1 << 20);
-        assert_eq!(fate.close_reason(), None);
-        fate.mark_logged_in();
+        let status = ConnectionStatus::default();
+        status.record_received(1 << 20);
+        assert_eq!(status.close_reason(), None);
+        status.mark_logged_in();
         for _ in 0..16_000 {
-            fate.record_received_with_memory(16 << 16, || Some(0));
-            fate.record_delivered(15 << 16);
+            status.record_received_with_memory(16 << 16, || Some(0));
+            status.record_delivered(15 << 16);
         }
-        assert_eq!(fate.close_reason(), None, "a long snapshot");
+        assert_eq!(status.close_reason(), None, "a long snapshot");
         let other = ConnectionStatus::default();
         other.mark_logged_in();
         other.record_received(17 << 20);

@@ -1,4 +1,4 @@
-//! The part of SSH that a library does. Judging host keys, the order of credentials, retries and bastions are not in it.
+//! The interface to an SSH library. Host key checks, the order of credentials, retries and bastions are not part of it.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -11,25 +11,27 @@ use crate::host::target::Credential;
 
 /// One session of an SSH library. Each method blocks, and runs on a thread that may block.
 pub(crate) trait Transport: Sized + Send + 'static {
-    /// Exchanges keys by the methods of [`crate::host::algorithms`], and sends no credential. Each answer may take `time`.
+    /// Performs the key exchange with the algorithms of [`crate::host::trusted_algorithms`], and sends no credential.
+    /// `time` limits the wait for each response.
     fn handshake(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError>;
 
-    /// The key that the server showed, in the form of RFC 4253, 6.6.
+    /// The host key that the server presented, in the format of RFC 4253, 6.6.
     fn host_key(&self) -> Option<&[u8]>;
 
-    /// Offers a credential in each of its forms, until the server lets the user in. An agent leaves out the keys in `judged`.
-    fn try_credential(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<AuthOutcome>;
+    /// Tries a credential in each of its forms until the login succeeds, and returns the outcome of each try. An agent
+    /// skips the keys in `refused_keys`, which the server has already refused.
+    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[Identity]) -> Vec<AuthOutcome>;
 
-    /// Asks how the login may continue. That costs a round trip.
+    /// Queries the authentication methods with which the login may continue. That costs a round trip.
     fn remaining_auth_methods(&self, user: &str) -> RemainingAuthMethods;
 
-    /// Opens channels and carries their bytes, until the connection ends or is no longer used.
+    /// Opens channels and copies their bytes, until the connection ends or is no longer used.
     fn serve_channels(self, channels: IoThreadContext);
 }
 
 pub(crate) enum TransportError {
     TimedOut,
-    /// Both sides have no method in common, or never came to compare them.
+    /// Client and server have no algorithm in common, or the handshake ended before they were compared.
     KeyExchangeFailed(String),
     ConnectionBroken(String),
 }
@@ -37,31 +39,31 @@ pub(crate) enum TransportError {
 /// The result of offering one form of a credential.
 pub(crate) enum AuthOutcome {
     LoggedIn,
-    /// The server knows the key of this name, and did not let the user in for its signature.
+    /// The server knows the named key, but its signature did not complete the login.
     KeyKnownButInsufficient(String),
     Refused(String),
-    /// The server ended the connection at the key of this name, as sshd does after `MaxAuthTries` refusals.
+    /// The server closed the connection when the named key was offered, as sshd does after `MaxAuthTries` refusals.
     DisconnectedAtKey(String),
-    /// The server was not asked.
+    /// The credential can't be used locally, so it was not sent to the server. The text is the reason.
     UnusableCredential(String),
     TransportFailed(TransportError),
 }
 
-/// How a login may continue.
+/// The server's response about the authentication methods with which a login may continue.
 pub(crate) enum RemainingAuthMethods {
     /// The server lets the user in without a credential.
     NotNeeded,
-    /// Their names, separated by commas, as the server sent them.
+    /// The names of the methods, separated by commas, as the server sent them.
     Listed(String),
     ConnectionClosed,
 }
 
-/// The side of a [`super::Ssh`] that a transport serves.
+/// The sockets, request queue and settings with which a transport serves the channels of a [`super::Ssh`].
 pub(crate) struct IoThreadContext {
-    /// A clone of the session's own.
+    /// A clone of the socket that the session uses.
     pub(super) session_socket: SessionSocket,
     pub(super) channel_requests: Receiver<OpenChannelRequest>,
-    /// Gets a byte for each command, and for the end.
+    /// Receives a byte for each channel request, and when the connection is to end.
     pub(super) wakeup_socket: Socket,
     pub(super) keep_alive_interval: Duration,
     pub(super) status: Arc<ConnectionStatus>,

@@ -30,7 +30,7 @@ pub trait Action: Send + Sync {
     /// The full type name, such as `etcd_defragment`.
     fn name(&self) -> &'static str;
 
-    /// Its schema. An action computes nothing; attributes with a default are optional ones.
+    /// The action's schema. An action computes nothing, so attributes with a default are merely optional.
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
@@ -39,18 +39,20 @@ pub trait Action: Send + Sync {
         Diagnostics::new()
     }
 
-    /// Whether it can only be planned later. Asked for where Terraform can wait.
+    /// Returns the reason to defer this action to a later run, if any. It has an effect only if Terraform allows
+    /// deferrals.
     fn deferral(&self, config: &Value) -> Option<Deferral> {
         let _ = config;
         None
     }
 
-    /// Says at plan time what speaks against it. The configuration has defaults where it had null, and may have unknowns.
+    /// Returns the errors and warnings about the action at plan time. The configuration has defaults in place of nulls,
+    /// and may have unknown values.
     async fn plan(&self, context: &Context, config: Value) -> Diagnostics {
         let _ = (context, config);
         Diagnostics::new()
     }
 
-    /// Does it. The configuration is wholly known, with defaults where it had null.
+    /// Performs the action. The configuration is wholly known, with defaults in place of nulls.
     async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics;
 }

@@ -14,9 +14,9 @@ use crate::plugin::value::Value;
 pub struct OpenResponse {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
     pub result: Value,
-    /// To be given to renew and close.
+    /// Private data that Terraform passes to `renew` and `close`.
     pub private: Vec<u8>,
-    /// When it is to be renewed, if at all.
+    /// When Terraform should renew the resource. `None` if it needs no renewal.
     pub renew_at: Option<SystemTime>,
     /// Errors and warnings. With errors, the resource counts as not open, and is never closed.
     pub diagnostics: Diagnostics,
@@ -34,9 +34,9 @@ impl From<Diagnostics> for OpenResponse {
 /// The result of renewing an ephemeral resource.
 #[derive(Default)]
 pub struct RenewResponse {
-    /// To be given to the next renew, and to close.
+    /// Private data that Terraform passes to the next `renew`, and to `close`.
     pub private: Vec<u8>,
-    /// When it is to be renewed again, if at all.
+    /// When Terraform should renew the resource again. `None` if it needs no further renewal.
     pub renew_at: Option<SystemTime>,
     pub diagnostics: Diagnostics,
 }
@@ -55,16 +55,17 @@ pub trait EphemeralResource: Send + Sync {
         Diagnostics::new()
     }
 
-    /// Whether it can only be opened later. Asked for where Terraform can wait.
+    /// Returns the reason to defer opening the resource to a later run, if any. It has an effect only if Terraform
+    /// allows deferrals.
     fn deferral(&self, config: &Value) -> Option<Deferral> {
         let _ = config;
         None
     }
 
-    /// Opens it. The configuration is wholly known, with defaults where it had null.
+    /// Opens the ephemeral resource. The configuration is wholly known, with defaults in place of nulls.
     async fn open(&self, context: &Context, config: Value) -> OpenResponse;
 
-    /// Keeps it open beyond the time that was said.
+    /// Keeps the ephemeral resource open beyond its `renew_at` time.
     async fn renew(&self, context: &Context, private: Vec<u8>) -> RenewResponse {
         let _ = context;
         RenewResponse {

@@ -12,18 +12,18 @@ use crate::plugin::value::Value;
 pub struct ListRequest {
     /// The configuration, with defaults where it had null.
     pub config: Value,
-    /// Whether the resources themselves are wanted, beside their identities.
+    /// Whether each result should have the resource's state in addition to its identity.
     pub includes_resource_state: bool,
-    /// How many are wanted at most.
+    /// The maximum number of results.
     pub limit: Option<usize>,
 }
 
 #[derive(Default)]
 pub struct ListResult {
-    /// Its identity, as the managed resource has it.
+    /// The object's identity, in the form that the managed resource uses.
     pub identity: Value,
     pub display_name: String,
-    /// The managed resource's state, as far as it is known, where it was asked for.
+    /// The managed resource's state as far as it is known, if the request includes states.
     pub resource_state: Option<Value>,
     /// Errors and warnings about this result. An error ends the list.
     pub diagnostics: Diagnostics,
@@ -49,7 +49,7 @@ pub trait ListResource: Send + Sync {
     /// The type name of the managed resource, which must have an identity.
     fn name(&self) -> &'static str;
 
-    /// The schema of its `config` block.
+    /// The schema of the list's `config` block.
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.

@@ -1,4 +1,4 @@
-//! go-cty's JSON, in which Terraform stores state.
+//! Decodes go-cty's JSON format, in which Terraform stores state.
 
 use serde_json::Value as Json;
 
@@ -11,9 +11,9 @@ use crate::plugin::value::{Number, Value};
 /// How to treat attributes that the type doesn't have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExtraAttributes {
-    /// They are an error.
+    /// An attribute that the type doesn't have is an error.
     Refuse,
-    /// They are left out: state of an older schema has them.
+    /// An attribute that the type doesn't have is dropped, as for a state of an older schema.
     Drop,
 }
 

@@ -1,4 +1,4 @@
-//! Values to and from Terraform's `DynamicValue`, guided by types as go-cty's own encoding is.
+//! Converts values to and from Terraform's `DynamicValue`. As in go-cty, the type determines the encoding.
 
 mod json;
 mod msgpack;
@@ -18,7 +18,8 @@ use super::proto::tfplugin6::DynamicValue;
 use super::schema::Type;
 use super::value::Value;
 
-/// Why a value can't be read or written. Tells the form, never the value: it may be a secret.
+/// Why a value can't be decoded or encoded. The message names the kind of value but never the value, which may be a
+/// secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     #[error("{path}: {expected} was expected, but there is {actual}")]
@@ -32,11 +33,11 @@ pub enum CodecError {
     /// There is an attribute that the type doesn't have.
     #[error("{path}: there is no attribute {name:?}")]
     UnknownAttribute {
-        /// The object that it is in.
+        /// The path of the object that has the unknown attribute.
         path: ErrorPath,
         name: String,
     },
-    /// A number that is none.
+    /// The value at this path is not a valid, finite number.
     #[error("{0}: not a number")]
     InvalidNumber(ErrorPath),
     /// A type constraint that go-cty doesn't know.
@@ -47,7 +48,7 @@ pub enum CodecError {
     InvalidEncoding(&'static str),
 }
 
-/// Where in a value; the value itself where the path is empty.
+/// The path of an error within a value. An empty path is displayed as `value`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorPath(pub Path);
 
@@ -61,7 +62,7 @@ impl std::fmt::Display for ErrorPath {
     }
 }
 
-/// Reads a value of a type. A message without any bytes is null.
+/// Decodes a `DynamicValue` as a value of the given type. A message without any bytes is null.
 ///
 /// # Errors
 /// If the bytes aren't what they should be, or the value isn't of the type.
@@ -76,7 +77,7 @@ pub fn decode(message: &DynamicValue, r#type: &Type) -> Result<Value, CodecError
     }
 }
 
-/// The same, where the whole message may be absent.
+/// Decodes a `DynamicValue` that may be absent, which gives null.
 ///
 /// # Errors
 /// As [`decode`].
@@ -101,7 +102,7 @@ pub fn decode_user_json(json: &serde_json::Value, r#type: &Type) -> Result<Value
     from_json(json, r#type, json::ExtraAttributes::Refuse)
 }
 
-/// Writes a value of a type, as msgpack.
+/// Encodes a value of the given type as a msgpack `DynamicValue`.
 ///
 /// # Errors
 /// If the value isn't of the type.

@@ -224,7 +224,7 @@ fn write_number(out: &mut Vec<u8>, number: &Number, path: &Path) -> Result<(), C
     }
 }
 
-/// The type that a value has by itself: an object rather than a map, a tuple rather than a list.
+/// Infers a type from a value alone: an object rather than a map, and a tuple rather than a list.
 fn infer_type(value: &Value) -> Type {
     match value {
         Value::Null | Value::Unknown => Type::Dynamic,

@@ -3,7 +3,7 @@
 
 use crate::plugin::value::Number;
 
-/// The number of a decimal text, in the smallest form that holds it exactly.
+/// Parses decimal text into the smallest kind of [`Number`] that holds it exactly.
 pub(super) fn from_text(text: &str) -> Option<Number> {
     if let Ok(integer) = text.parse::<i64>() {
         return Some(Number::Int(integer));
@@ -17,7 +17,7 @@ pub(super) fn from_text(text: &str) -> Option<Number> {
     }
 }
 
-/// The number of a double that Terraform holds to be exact.
+/// Converts a double that Terraform treats as exact into a [`Number`]. `None` if it is not finite.
 pub(super) fn from_double(double: f64) -> Option<Number> {
     if !double.is_finite() {
         None
@@ -30,7 +30,7 @@ pub(super) fn from_double(double: f64) -> Option<Number> {
     }
 }
 
-/// The whole number that a double is, if it fits.
+/// Converts a double to an `i64`, if it is a whole number within range.
 pub(super) fn as_integer(double: f64) -> Option<i64> {
     // 2^63 itself is a double, and the first that doesn't fit.
     const I64_LIMIT: f64 = 9_223_372_036_854_775_808.0;
@@ -38,7 +38,7 @@ pub(super) fn as_integer(double: f64) -> Option<i64> {
     (double.fract() == 0.0 && (-I64_LIMIT..I64_LIMIT).contains(&double)).then_some(double as i64)
 }
 
-/// Whether the shortest decimal text of a double is its whole truth (0.5 is, 0.1 isn't).
+/// Whether the shortest decimal text of a double equals its exact value. That is true for 0.5, but not for 0.1.
 pub(super) fn shortest_text_is_exact(double: f64) -> bool {
     exact_decimal_text(double) == double.to_string()
 }

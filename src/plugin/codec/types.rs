@@ -47,10 +47,11 @@ pub fn type_to_json(r#type: &Type) -> Json {
     }
 }
 
-/// The type constraint of its JSON.
+/// Parses a type constraint from go-cty's JSON.
 ///
 /// # Errors
-/// If it is none.
+///
+/// If the JSON is not a type constraint.
 pub fn type_from_json(json: &Json) -> Result<Type, CodecError> {
     let wrong = || CodecError::InvalidType(ErrorPath::default());
     match json {

@@ -1,4 +1,4 @@
-//! The plan's rules, one by one.
+//! Tests for each rule of the shared planning.
 
 use super::*;
 

@@ -65,7 +65,7 @@ fn state_with_place(place: Value) -> Value {
     ])
 }
 
-/// As Terraform compares.
+/// Whether two states are equal in the way that Terraform compares them.
 fn states_equal(one: &Value, other: &Value) -> bool {
     plan::values_equal(&attributes_type(&schema().attributes), one, other)
 }

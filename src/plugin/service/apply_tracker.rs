@@ -1,5 +1,6 @@
-//! Where one run of Terraform's ends and the next one begins, in a process that does several. Nothing says so: a refresh, or the plan of a
-//! delete, while nothing is being changed and after something was, is of the next one.
+//! Tracks running applies, to detect where one Terraform run ends and the next begins in a process that serves several.
+//! Terraform does not announce this. A refresh or the plan of a delete belongs to the next run if it begins after an
+//! apply, and while no apply is running.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -26,7 +27,7 @@ impl ApplyTracker {
         use_them(&mut self.counters.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A change begins, and ends when this is dropped.
+    /// Records the start of an apply. The apply ends when the returned guard is dropped.
     pub(super) fn begin_apply(&self) -> ApplyGuard<'_> {
         self.with_counters(|so_far| {
             so_far.in_progress += 1;
@@ -36,7 +37,7 @@ impl ApplyTracker {
         ApplyGuard(self)
     }
 
-    /// Reads while nothing is being changed. If a change begins meanwhile, it reads again after that.
+    /// Runs `read` while no apply is in progress. If an apply starts during the read, the read is repeated after it.
     pub(super) async fn read_while_no_apply_runs<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
         loop {
             let ended = self.apply_finished.notified();
@@ -52,7 +53,8 @@ impl ApplyTracker {
         }
     }
 
-    /// Whether what begins now, a refresh or the plan of a delete, is the beginning of another run.
+    /// Whether the refresh or delete plan that is beginning belongs to a new Terraform run. Returns `true` only once
+    /// after each series of applies.
     pub(super) fn detect_new_run(&self) -> bool {
         self.with_counters(|so_far| so_far.in_progress == 0 && std::mem::take(&mut so_far.has_applied_in_this_run))
     }

@@ -12,7 +12,7 @@ use crate::plugin::value::Value;
 
 use super::schema_mismatch_error;
 
-/// The blocks of a kind by their names.
+/// The catalog entries for one kind of block, by type name.
 pub(super) type EntriesByName<B> = HashMap<&'static str, Arc<Entry<B>>>;
 
 pub(super) struct Catalog {
@@ -35,8 +35,8 @@ pub(super) struct ResourceEntry {
     pub(super) identity_type: Type,
 }
 
-/// A block of which the protocol wants nothing but a name and a schema: a data source, an action, an ephemeral resource,
-/// a list resource.
+/// The catalog entry of a block that has only a name and a schema: a data source, an action, an ephemeral resource or a
+/// list resource.
 pub(super) struct Entry<B: ?Sized + 'static> {
     index_in_provider: usize,
     get_blocks: fn(&dyn Provider) -> &[Box<B>],
@@ -135,7 +135,8 @@ fn index_by_name<B: ?Sized>(
     entries.collect()
 }
 
-/// A schema of what computes nothing: a default is the provider's own business there.
+/// Makes all optional-computed attributes merely optional, for blocks that compute nothing. The provider applies their
+/// defaults itself.
 fn without_computed(schema: Schema) -> Schema {
     fn convert_attributes(attributes: Vec<Attribute>) -> Vec<Attribute> {
         attributes.into_iter().map(convert_attribute).collect()
@@ -182,7 +183,7 @@ impl<B: ?Sized> Entry<B> {
         &(self.get_blocks)(provider)[self.index_in_provider]
     }
 
-    /// A configuration as it came.
+    /// Decodes the block's configuration from a request, without applying defaults.
     pub(super) fn decode_config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
         decode_optional(message, &self.r#type)
             .map_err(|error| schema_mismatch_error(self.name, "configuration", &error))

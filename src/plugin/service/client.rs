@@ -10,7 +10,8 @@ use crate::plugin::proto::tfplugin6 as pb;
 use crate::plugin::remembered;
 use crate::plugin::value::Value;
 
-/// Terraform, as this process knows it.
+/// What this process knows about the calling Terraform: whether it supports write-only attributes, and the remembered
+/// values of its states.
 #[derive(Default)]
 pub(super) struct TerraformClient {
     lacks_write_only_support: AtomicBool,
@@ -18,20 +19,22 @@ pub(super) struct TerraformClient {
 }
 
 impl TerraformClient {
-    /// Notes what Terraform can do, as it says with the provider's configuration.
+    /// Records whether Terraform supports write-only attributes, from the capabilities in its request to configure the
+    /// provider.
     pub(super) fn record_capabilities(&self, capabilities: Option<pb::ClientCapabilities>) {
         let can = capabilities.is_some_and(|client| client.write_only_attributes_allowed);
         self.lacks_write_only_support.store(!can, Ordering::Relaxed);
     }
 
-    /// Notes what a later request says or shows.
+    /// Records that Terraform supports write-only attributes, if a later request shows that. `false` changes nothing.
     pub(super) fn note_write_only_support(&self, whether: bool) {
         if whether {
             self.lacks_write_only_support.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Gives a state the form that this Terraform stores, and private state what belongs to it.
+    /// Updates a state's revisions and, if Terraform supports write-only attributes, moves its remembered values into
+    /// private state. Returns the private state to store.
     pub(super) fn prepare_state_for_storage(
         &self,
         entry: &ResourceEntry,
@@ -60,7 +63,8 @@ impl TerraformClient {
         remembered::encode_private_state(&remembered::extract_values(schema, state), &own)
     }
 
-    /// The same for a plan, whose values the configuration has.
+    /// Updates a plan's revisions and, if Terraform supports write-only attributes, removes its remembered values. The
+    /// apply gets them from the configuration.
     pub(super) fn prepare_planned_state(&self, entry: &ResourceEntry, planned: &mut Value, before: &Value) {
         remembered::update_revisions(&entry.schema, planned, &[before]);
         if !self.lacks_write_only_support.load(Ordering::Relaxed) {
@@ -68,7 +72,8 @@ impl TerraformClient {
         }
     }
 
-    /// Where this Terraform sees what is at a path.
+    /// Maps a path inside a remembered attribute to its revision attribute, if this Terraform does not see the value
+    /// itself.
     pub(super) fn path_visible_to_terraform(&self, entry: &ResourceEntry, path: Path) -> Path {
         if self.lacks_write_only_support.load(Ordering::Relaxed) {
             path
@@ -77,14 +82,16 @@ impl TerraformClient {
         }
     }
 
-    /// The same for a state of another version of the provider.
+    /// Moves the remembered values of an upgraded state into their carry-over attributes, if Terraform supports
+    /// write-only attributes.
     pub(super) fn prepare_upgraded_state(&self, entry: &ResourceEntry, state: &mut Value) {
         if !self.lacks_write_only_support.load(Ordering::Relaxed) {
             remembered::carry_over_values(&entry.schema, state);
         }
     }
 
-    /// A state that this process has stored, with the values: Terraform asks for the configuration of what it has just imported.
+    /// Restores the remembered values of a state that this process returned earlier. Terraform sends such a state to
+    /// generate the configuration of an import.
     pub(super) fn restore_cached_values(&self, entry: &ResourceEntry, state: Value) -> Value {
         let revision = remembered::joined_revisions(&entry.schema, &state);
         let seen = self

@@ -108,7 +108,7 @@ impl Service {
     }
 }
 
-/// An event that has nothing but something to say.
+/// Creates a list event that has only diagnostics and no result.
 fn diagnostics_event(diagnostics: Diagnostics) -> list_resource::Event {
     list_resource::Event {
         diagnostic: wire::encode_diagnostics(diagnostics),

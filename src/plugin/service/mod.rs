@@ -1,5 +1,5 @@
-//! The RPCs of the provider. Each decodes, lets a block do its part, and encodes; a block that panics becomes an
-//! error that names it.
+//! The provider's RPC handlers. Each decodes the request, calls a block, and encodes the response. A panic in a block
+//! becomes an error that names the block.
 
 mod action;
 mod apply_tracker;
@@ -60,9 +60,10 @@ impl Service {
         self.stop.clone()
     }
 
-    /// Runs one request in a task of its own, with what is needed to find its log lines.
+    /// Runs one request in its own task, with a tracing span that identifies its log lines. A panic becomes a
+    /// diagnostic.
     ///
-    /// The task outlives a connection that breaks, so that it can end at a safe point: it is told to stop then.
+    /// If the connection breaks, the task is asked to stop but keeps running, so that it can end at a safe point.
     async fn run_in_task<T: Send + 'static>(
         &self,
         rpc: &'static str,
@@ -104,7 +105,7 @@ fn panic_diagnostic(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnos
     )
 }
 
-/// An error diagnostic for a value that doesn't fit, which only a bug on either side of the protocol can cause.
+/// Returns the error for a value that doesn't match its schema. Only a bug on either side of the protocol can cause it.
 fn schema_mismatch_error(block: &str, what: &str, error: &CodecError) -> Diagnostics {
     let mut diagnostic = Diagnostic::error(
         format!("{block}: the {what} doesn't fit the schema"),
@@ -116,7 +117,7 @@ fn schema_mismatch_error(block: &str, what: &str, error: &CodecError) -> Diagnos
     diagnostic.into()
 }
 
-/// The message of a deferral, where Terraform can wait.
+/// Encodes a deferral for the protocol. `None` if there is none, or if the client does not allow deferrals.
 fn encode_deferral(client: Option<&pb::ClientCapabilities>, deferral: Option<Deferral>) -> Option<pb::Deferred> {
     let reason = match deferral? {
         Deferral::ConfigurationUnknown => pb::deferred::Reason::ResourceConfigUnknown,

@@ -16,7 +16,7 @@ use crate::plugin::schema::run_validators;
 use crate::plugin::value::Value;
 use crate::plugin::wire;
 
-/// How the provider block is called in messages.
+/// The name of the provider block in messages.
 const PROVIDER_BLOCK_NAME: &str = "provider";
 
 impl Service {
@@ -148,12 +148,12 @@ impl Service {
             ));
         };
         let (wanted, given) = (entry.parameter_types.len(), request.arguments.len());
-        let most = wanted + usize::from(entry.optional_parameter_type.is_some());
-        if !(wanted..=most).contains(&given) {
-            let wanted = if most == wanted {
+        let max = wanted + usize::from(entry.optional_parameter_type.is_some());
+        if !(wanted..=max).contains(&given) {
+            let wanted = if max == wanted {
                 wanted.to_string()
             } else {
-                format!("{wanted} or {most}")
+                format!("{wanted} or {max}")
             };
             return Err(failed(
                 format!("{name} takes {wanted} arguments, but got {given}."),

@@ -30,14 +30,16 @@ impl ResourceEntry {
         encode(value, &self.r#type).map_err(|error| schema_mismatch_error(self.name, what, &error))
     }
 
-    /// State has no write-only values and no unknowns. Returns the paths that were unknown.
+    /// Makes a state fit for Terraform: sets write-only and unknown values to null, and sanitizes computed text.
+    /// Returns the paths that were unknown.
     pub(super) fn sanitize_state(&self, state: &mut Value) -> Vec<Path> {
         plan::set_write_only_to_null(&self.schema.attributes, state);
         text::sanitize_computed(&self.schema.attributes, state);
         plan::set_unknowns_to_null(state, &Path::root())
     }
 
-    /// A value that is in no state and in no private state: it was lost outside of the provider.
+    /// Returns the error for a remembered attribute whose value is in neither the state nor private state. It was lost
+    /// outside the provider.
     fn missing_remembered_value_error(&self, attribute: &str) -> Diagnostic {
         Diagnostic::error(
             format!("{}: the state lacks {attribute}", self.name),
@@ -50,7 +52,8 @@ impl ResourceEntry {
         .with_default_code(Some(ProtocolCode::RememberedValueMissing.into()))
     }
 
-    /// The answer to a refresh that can't look, with a state that makes the next plan a change.
+    /// Builds the response to a refresh that can't run because a remembered value is missing. It has a warning, and a
+    /// state that makes the next plan show a change.
     fn skipped_refresh_response(
         &self,
         mut state: Value,
@@ -70,7 +73,8 @@ impl ResourceEntry {
         })
     }
 
-    /// The identity of a state or plan; none where the resource has none, or none yet.
+    /// Extracts and encodes the identity of a state or plan. `None` if the resource has no identity, or if it is not
+    /// complete yet.
     fn identity_from_state(
         &self,
         provider: &dyn Provider,
@@ -278,13 +282,13 @@ impl Service {
         let config = remembered::with_missing_values_from(schema, config, &prior);
         remembered::fill_from_config(schema, &mut proposed, &config);
         if recalled.missing_attribute.is_some() {
-            // The text for it is null in the state, so there is something to change, and the change puts the value in its place.
+            // The revision is null in the state, so the plan has a change, and its apply stores the value.
             remembered::fill_from_config(schema, &mut prior, &config.unknown_as_null());
         }
         remembered::copy_ignored_attributes(schema, &mut prior, &proposed);
         // A delete that belongs to a replacement gets what the plan of the create gives.
         let saved = match (prior.is_null(), recalled.saved_values.is_empty()) {
-            // Terraform brings nothing of an object that is tainted. Its delete needs the values too.
+            // Terraform passes no prior state for a tainted object, but its delete needs the values too.
             (true, true) if remembered::select_remembered_values(schema, &proposed).is_wholly_known() => {
                 remembered::extract_values(schema, &mut proposed.clone())
             }

@@ -11,7 +11,7 @@ use crate::plugin::wire;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Both ways of a check are diagnostics.
+/// Encodes the diagnostics of a validation or a similar call, whether it returned them as `Ok` or as `Err`.
 fn encode_validation_result(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
     wire::encode_diagnostics(result.unwrap_or_else(|failed| failed))
 }

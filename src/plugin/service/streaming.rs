@@ -1,4 +1,4 @@
-//! Answers that come as streams: events while a block works, and one of how it ended.
+//! Streaming responses: events while a block works, and a final event with its outcome.
 
 use std::pin::Pin;
 
@@ -11,8 +11,8 @@ use crate::plugin::diagnostics::Diagnostics;
 
 pub(super) type EventStream<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
 
-/// Sends what comes while `work` goes on, then how it ended. A client that hangs up drops the work, which tells
-/// the block to stop.
+/// Runs `work`, streams each item from `coming` as an event, and ends with an event for the work's diagnostics. If the
+/// client disconnects, the work is dropped, which signals the block to stop.
 pub(super) fn stream_events<T, E>(
     work: impl Future<Output = Diagnostics> + Send + 'static,
     mut coming: mpsc::UnboundedReceiver<T>,

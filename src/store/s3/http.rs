@@ -1,4 +1,4 @@
-//! HTTP for `object_store`, with bounds on the size and the time of each answer.
+//! HTTP for `object_store`, with bounds on the size and the time of each response.
 
 use std::error::Error;
 use std::ops::Range;
@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 use super::PART_BYTES;
 use super::ranges::{self, RangeReader};
 
-/// The time of a request grows by a second for so many bytes.
+/// The slowest tolerated transfer rate. A request's time limit grows by one second for this many bytes.
 const MIN_BYTES_PER_SECOND: usize = 20_000;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Amazon may take minutes to join the parts of an upload (CompleteMultipartUpload in its API reference).
+/// The time limit for completing a multipart upload, which may take Amazon minutes (CompleteMultipartUpload in its API
+/// reference).
 const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -31,28 +32,27 @@ pub(super) struct Connector {
 #[derive(Debug)]
 struct Client {
     client: reqwest::Client,
-    /// Whether it asks this machine's metadata service for a key.
+    /// Whether this client fetches credentials from the instance metadata service, and not objects from the store.
     is_for_instance_metadata: bool,
     stop: CancellationToken,
-    /// The answer of a store that sends a whole object for each range.
+    /// The partly read response of a store that sends the whole object for each range request.
     unfinished_response: Mutex<Option<RangeReader>>,
-    /// Why the given authorities are none.
+    /// What is wrong with the text of the configured CA certificates, if anything.
     ca_certificate_error: Option<crate::input::KeyTextError>,
 }
 
 impl Connector {
-    fn build_client(&self, for_key: bool) -> reqwest::Result<reqwest::Client> {
+    fn build_client(&self, is_for_instance_metadata: bool) -> reqwest::Result<reqwest::Client> {
         // It fails if there is one already.
         rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
         let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-        let mut builder = match for_key {
+        let mut builder = match is_for_instance_metadata {
             true => builder.no_proxy().connect_timeout(Duration::from_secs(1)),
             false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
         };
-        if let Some(authorities) = &self.ca_certificates {
-            let authorities =
-                reqwest::Certificate::from_pem_bundle(crate::input::normalize_whitespace(authorities).as_bytes())?;
-            builder = authorities
+        if let Some(cas) = &self.ca_certificates {
+            let cas = reqwest::Certificate::from_pem_bundle(crate::input::normalize_whitespace(cas).as_bytes())?;
+            builder = cas
                 .into_iter()
                 .fold(builder, reqwest::ClientBuilder::add_root_certificate);
         }
@@ -98,17 +98,18 @@ enum RequestError {
 }
 
 impl Client {
-    /// Answers as a store that knows ranges. The bytes before a range are passed over, so the time counts for each piece.
+    /// Reads one range from a response with status 200, and returns it as a 206 response. The bytes before the range
+    /// are skipped, so the timeout applies to each chunk.
     async fn read_range(&self, mut rest: RangeReader, range: &Range<u64>) -> Result<HttpResponse, RequestError> {
         let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
         let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_BYTES_PER_SECOND as u64);
-        while let Some(piece) = timeout(
+        while let Some(chunk) = timeout(
             RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
             rest.next_chunk(range),
         )
         .await??
         {
-            body.extend_from_slice(&piece);
+            body.extend_from_slice(&chunk);
         }
         if body.len() as u64 != range.end - range.start {
             return Err(RequestError::ResponseTruncated);
@@ -120,7 +121,7 @@ impl Client {
         Ok(response)
     }
 
-    /// What to set, if the store's certificate was refused.
+    /// Returns advice on `s3.ca_certificate` if the store's certificate was rejected, and otherwise an empty string.
     fn certificate_advice(&self, failure: &RequestError) -> String {
         let RequestError::Connection(error) = failure else {
             return String::new();
@@ -150,14 +151,14 @@ impl Client {
         let query = head.uri.query().unwrap_or_default();
         let lists = query.contains("list-type=");
         let joins = head.method == http::Method::POST && query.contains("uploadId=");
-        let patience = if joins {
+        let time_limit = if joins {
             COMPLETE_MULTIPART_TIMEOUT
         } else {
             RESPONSE_TIMEOUT
         };
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
         let left = |bytes: usize| {
-            (patience + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)).saturating_sub(began.elapsed())
+            (time_limit + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)).saturating_sub(began.elapsed())
         };
         let (url, range) = (
             head.uri.to_string(),
@@ -180,8 +181,8 @@ impl Client {
             return self.read_range(RangeReader::new(answer, &range), &range).await;
         }
         let mut body = Vec::new();
-        while let Some(piece) = timeout(left(sent + body.len()), answer.chunk()).await?? {
-            body.extend_from_slice(&piece);
+        while let Some(chunk) = timeout(left(sent + body.len()), answer.chunk()).await?? {
+            body.extend_from_slice(&chunk);
             if body.len() as u64 > PART_BYTES {
                 return Err(RequestError::ResponseTooLong);
             }
@@ -227,7 +228,8 @@ impl HttpService for Client {
     }
 }
 
-/// `object_store` refuses a whole listing for one key such as `a//b`. A stolen server could write that key, and so block a restore.
+/// Removes entries with keys such as `a//b` from a listing's XML, since `object_store` would reject the whole listing.
+/// A compromised server could write such a key, and so block a restore.
 fn without_invalid_keys(listing: &str) -> String {
     let is_usual = |entry: &str| {
         let key = entry
@@ -237,16 +239,17 @@ fn without_invalid_keys(listing: &str) -> String {
             !key.contains("&#") && object_store::path::Path::parse(key).is_ok_and(|path| path.as_ref() == key)
         })
     };
-    let pieces = listing
+    let chunks = listing
         .split_inclusive("</Contents>")
-        .map(|piece| match piece.split_once("<Contents>") {
+        .map(|chunk| match chunk.split_once("<Contents>") {
             Some((before, entry)) if !is_usual(entry) => before,
-            _ => piece,
+            _ => chunk,
         });
-    pieces.collect()
+    chunks.collect()
 }
 
-/// The rest of an error's body may repeat the request, with its session token.
+/// Extracts only the S3 error code from a response body. The rest of the body may repeat the request, with its session
+/// token.
 fn extract_error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let code = text.split_once("<Code>").map_or("", |(_, code)| code);
@@ -256,7 +259,7 @@ fn extract_error_code(body: &[u8]) -> String {
 /// S3's codes for a request that was signed for, or sent to, another region than the bucket's.
 const WRONG_REGION_CODES: [&str; 2] = ["AuthorizationHeaderMalformed", "PermanentRedirect"];
 
-/// The innermost error. The outer ones repeat it, with URLs that may have a token.
+/// Returns the message of the innermost error. The outer errors repeat it, with URLs that may have a token.
 pub(super) fn root_cause_message(error: &(dyn Error + 'static)) -> String {
     match error.source() {
         Some(source) => root_cause_message(source),

@@ -1,8 +1,8 @@
-//! `s3://bucket/key`. PURE.
+//! Parses locations of the form `s3://bucket/key`. PURE.
 
 use object_store::path::Path;
 
-/// An object or a folder in a bucket.
+/// The location of an object or a key prefix in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     pub(super) bucket: String,
@@ -10,7 +10,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// Whether a path is meant for a bucket, valid or not.
+    /// Whether a path has a URL scheme, and so is intended for a bucket, even if it is invalid.
     #[must_use]
     pub fn is_url(path: &str) -> bool {
         path.contains("://")
@@ -34,7 +34,7 @@ impl Location {
         })
     }
 
-    /// Whether it names no object.
+    /// Whether the location has no key, and so names the whole bucket.
     #[must_use]
     pub fn is_whole_bucket(&self) -> bool {
         self.key.as_ref().is_empty()

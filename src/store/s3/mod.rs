@@ -1,4 +1,5 @@
-//! Objects in a store that speaks S3, as the machine that runs Terraform reaches it. Knows nothing of etcd or Terraform.
+//! A client for S3-compatible object stores, on the machine that runs Terraform. It knows nothing about etcd or
+//! Terraform.
 
 mod http;
 mod location;
@@ -18,27 +19,28 @@ use tokio_util::sync::CancellationToken;
 use crate::host::{Secret, remote_text};
 pub use location::Location;
 
-/// Bytes of one request. S3 takes 10,000 parts of 5 MiB or more.
+/// The number of bytes that one request uploads or downloads. S3 accepts up to 10,000 parts of at least 5 MiB.
 const PART_BYTES: u64 = 8 << 20;
-/// The most objects of a listing, and the longest path in it that is kept, in bytes.
+/// The maximum number of objects in a listing. A longer listing is an error.
 const MAX_LISTED_OBJECTS: usize = 200_000;
+/// A listing omits objects whose relative path is longer than this.
 const MAX_LISTED_PATH_BYTES: usize = 200;
-/// A store could send empty pages without end.
+/// The time limit of a listing, since a store could send empty pages without end.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const WRITE_ID_METADATA: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
 
-/// How the store is reached. Amazon's environment variables fill the gaps.
+/// The endpoint and credentials of an S3 store. Amazon's environment variables supply the settings that are missing.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Its URL, without a bucket.
+    /// The store's URL, without a bucket.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// The ID of the key.
+    /// The access key ID.
     pub access_key: Option<String>,
     pub secret_key: Option<Secret>,
     /// The token of a temporary key.
     pub session_token: Option<Secret>,
-    /// Further authorities that may sign the store's certificate, in PEM.
+    /// Additional CAs that may sign the store's certificate, in PEM.
     pub ca_certificate: Option<String>,
 }
 
@@ -47,13 +49,13 @@ pub enum S3Error {
     /// The store refused, or was not reached.
     #[error("{0}")]
     Request(String),
-    /// A setting can't be part of a request.
+    /// A setting has a value that is not valid in a request.
     #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
     InvalidSetting(&'static str),
-    /// The store's answers contradict each other.
+    /// The store accepted an upload, but then did not report the object with the expected size and write ID.
     #[error("the store accepted the object, but did not store all of it. Check the store, and try again")]
     NotStored,
-    /// The listing has no end.
+    /// The listing has too many objects, or takes too long.
     #[error(
         "the store lists more than {MAX_LISTED_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
     )]
@@ -68,16 +70,16 @@ impl From<object_store::Error> for S3Error {
     }
 }
 
-/// An object, without its contents.
+/// The metadata of an object, from a HEAD request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectMetadata {
-    /// In bytes.
+    /// The object's size in bytes.
     pub size: u64,
-    /// The text that [`Object::put`] got.
+    /// The ID that [`Object::put`] stored with the object, to distinguish uploads.
     pub write_id: Option<String>,
 }
 
-/// An object or a folder, with a client for its bucket.
+/// A handle to an S3 object or key prefix, with a client for its bucket.
 pub struct Object {
     client: AmazonS3,
     location: Location,
@@ -107,7 +109,8 @@ impl Settings {
         })
     }
 
-    /// Prepares requests, and sends none. They fail as soon as `stop` is cancelled.
+    /// Creates a handle to the object at `location`, without sending a request. Its requests fail as soon as `stop` is
+    /// cancelled.
     ///
     /// # Errors
     /// If the settings are incomplete.
@@ -136,7 +139,8 @@ impl Settings {
     }
 }
 
-/// `object_store` panics if it can't make a request of its settings.
+/// Checks the endpoint, region, access key and token, since `object_store` panics if it can't build a request from
+/// them.
 fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
     let of = |key| builder.get_config_value(&key);
     let is_url = |text: String| {
@@ -159,10 +163,11 @@ fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Erro
 }
 
 impl Object {
-    /// `None` if the store does not have it.
+    /// Returns the object's metadata, or `None` if the object does not exist.
     ///
     /// # Errors
-    /// If the store does not tell.
+    ///
+    /// If the request fails.
     pub async fn head(&self) -> Result<Option<ObjectMetadata>, S3Error> {
         let options = GetOptions::new().with_head(true);
         match self.client.get_opts(&self.location.key, options).await {
@@ -175,7 +180,8 @@ impl Object {
         }
     }
 
-    /// Uploads a file, and checks that the store has it. The object appears whole or not at all. `mark` tells this upload from others.
+    /// Uploads a file, and checks that the store has it. The object appears whole or not at all. `mark` is stored as
+    /// the object's write ID.
     ///
     /// # Errors
     /// If the store refuses it or loses it.
@@ -199,10 +205,12 @@ impl Object {
         }
     }
 
-    /// Downloads `size` bytes. A lost connection costs one part.
+    /// Downloads the object's `size` bytes into a file, part by part. After a lost connection only one part is
+    /// repeated.
     ///
     /// # Errors
-    /// If a part does not come.
+    ///
+    /// If a part can't be downloaded.
     pub async fn download(&self, size: u64, mut into: File) -> Result<(), S3Error> {
         for part in 0..size.div_ceil(PART_BYTES) {
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
@@ -212,10 +220,11 @@ impl Object {
         Ok(into.flush().await?)
     }
 
-    /// The objects below this folder: their paths from there, and their sizes in bytes.
+    /// Lists the objects below this prefix, as relative paths with their sizes in bytes.
     ///
     /// # Errors
-    /// If the store does not tell, or has too many.
+    ///
+    /// If the request fails, or there are too many objects.
     pub async fn list(&self) -> Result<Vec<(String, u64)>, S3Error> {
         let folder = &self.location.key;
         let listed = self
@@ -235,7 +244,7 @@ impl Object {
         }
     }
 
-    /// Succeeds also if it is gone already.
+    /// Deletes the object. Succeeds if the object does not exist.
     ///
     /// # Errors
     /// If the store refuses.

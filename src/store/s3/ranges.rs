@@ -1,4 +1,5 @@
-//! Stores that answer a request for a range with 200 in place of 206. Some send the range then, and others the whole object.
+//! Handles stores that respond to a range request with status 200 instead of 206. Some send only the range then, and
+//! others the whole object.
 
 use std::ops::Range;
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{CONTENT_RANGE, RANGE};
 
-/// The bytes that a request asks for.
+/// Parses the byte range from a request's `Range` header.
 pub(super) fn requested_range(headers: &HeaderMap) -> Option<Range<u64>> {
     let (first, last) = headers
         .get(RANGE)?
@@ -17,7 +18,7 @@ pub(super) fn requested_range(headers: &HeaderMap) -> Option<Range<u64>> {
     Some(first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?)
 }
 
-/// An answer with status 200 that is read range by range, so that a whole object is sent only once.
+/// Reads a response with status 200 range by range, so that the store sends the whole object only once.
 #[derive(Debug)]
 pub(super) struct RangeReader {
     response: reqwest::Response,
@@ -37,7 +38,7 @@ impl RangeReader {
         }
     }
 
-    /// Whether the answer goes on with this range of that object.
+    /// Whether the unread part of the response begins at this range of the object at `url`.
     pub(super) fn continues_with_range(&self, url: &str, range: &Range<u64>) -> bool {
         let has_more = self.response.content_length() != Some(0) || !self.unread.is_empty();
         has_more
@@ -46,14 +47,15 @@ impl RangeReader {
             && self.position == range.start
     }
 
-    /// The next bytes that lie in the range, which may be none yet. `None` at the end of the range or of the answer.
+    /// Returns the next bytes of the range, which are empty while earlier bytes are skipped. `None` at the end of the
+    /// range or of the response.
     pub(super) async fn next_chunk(&mut self, range: &Range<u64>) -> reqwest::Result<Option<Bytes>> {
         if self.position >= range.end {
             return Ok(None);
         }
         if self.unread.is_empty() {
             match self.response.chunk().await? {
-                Some(piece) => self.unread = piece,
+                Some(chunk) => self.unread = chunk,
                 None => return Ok(None),
             }
         }
@@ -67,7 +69,7 @@ impl RangeReader {
         Ok(Some(self.unread.split_to(end).slice(start..)))
     }
 
-    /// The headers of the answer, as a store that knows ranges would send them.
+    /// Returns the response's headers as a store that supports ranges would send them for `range`.
     pub(super) fn partial_content_headers(&self, range: &Range<u64>) -> HeaderMap {
         let mut headers = self.response.headers().clone();
         headers.insert(http::header::CONTENT_LENGTH, (range.end - range.start).into());

@@ -14,7 +14,7 @@ use crate::store::s3::{Location, Object, Settings};
 use crate::store::{SnapshotMetadata, Store};
 
 pub(super) struct Bucket {
-    /// `None` while the provider's configuration is not known.
+    /// The S3 settings. `None` while the provider's configuration is not known.
     pub settings: Option<Settings>,
     pub stop: CancellationToken,
 }
@@ -113,7 +113,8 @@ impl Store for Bucket {
     }
 }
 
-/// An object can't be changed, and some stores have no tags. So another object marks it.
+/// Returns the path of the object that marks `file` as protected. A separate object is needed, since objects can't be
+/// changed and some stores have no tags.
 fn protection_marker_path(file: &str) -> String {
     format!("{file}.kept")
 }

@@ -1,4 +1,5 @@
-//! Where a member's binaries come from: an archive that the server fetches, and a folder beside Terraform.
+//! The sources of a member's binaries: an archive that the server fetches, and a directory on the machine that runs
+//! Terraform.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use serde_json::json;
 
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const FILE_SERVER_PORT: u16 = 8080;
-/// One whose official archive the provider carries the checksum of, and that archive's.
+/// A version for which the provider has the checksum of the official archive.
 const KNOWN_VERSION: &str = "3.5.30";
 const KNOWN_ARCHIVE_SHA256: &str = "a495115162845640be08c6cda069ff961260dbced53207c5a83b1b006ff2ea8e";
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -66,7 +67,7 @@ impl FileServer {
         Ok(data_encoding::HEXLOWER.encode(&sum))
     }
 
-    /// The member's `binary` that fetches the archive.
+    /// The HCL value of the member's `binary` argument that fetches the archive.
     pub(crate) fn binary_argument(&self) -> Result<String> {
         Ok(format!(
             "{{ url = {}, sha256 = {} }}",
@@ -80,7 +81,8 @@ impl FileServer {
     }
 }
 
-/// Forms a cluster of one on `a1` with the binaries in the usual place, and destroys it without a trace.
+/// Bootstraps a cluster of one member on `a1`, checks that its binaries are in the usual place, destroys it, and checks
+/// that the host matches `before`.
 fn bootstrap_and_destroy(lab: &Lab, terraform: &Terraform, before: &HostFingerprints) -> Result<()> {
     terraform.apply()?;
     assert_one_cluster(lab, &["a1"])?;
@@ -121,9 +123,9 @@ fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Resul
     let terraform = Terraform::new(&lab, "1.11")?;
     let other = "0".repeat(64);
     terraform.write_config_and_init(&base.clone().with_member("binary", archive(&other)).render())?;
-    let complaints = terraform.apply_errors()?;
+    let errors = terraform.apply_errors()?;
     ErrorDiagnostic::assert_on_attribute(
-        &complaints,
+        &errors,
         "etcd_member.this[\"a1\"]",
         "binary",
         &[&sum, &other, "203.0.113.11"],
@@ -139,8 +141,8 @@ fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Resul
     terraform.write_file("main.tf", &base.clone().with_member("binary", archive(&sum)).render())?;
     bootstrap_and_destroy(&lab, &terraform, &before).context("fetched")?;
 
-    let folder = cache_dir().join("etcd").join(ETCD_VERSION);
-    let upload = format!("{{ upload = {} }}", hcl_string(&folder.display().to_string()));
+    let dir = cache_dir().join("etcd").join(ETCD_VERSION);
+    let upload = format!("{{ upload = {} }}", hcl_string(&dir.display().to_string()));
     terraform.write_file("main.tf", &base.clone().with_member("binary", upload).render())?;
     bootstrap_and_destroy(&lab, &terraform, &before).context("uploaded")?;
 
@@ -226,7 +228,7 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     before.assert_unchanged(&lab)
 }
 
-/// A program that was changed shows in the plan, and is put back; members that run it are restarted, and no other.
+/// A changed etcd binary shows in the plan, and the apply restores it. Only the members that run it are restarted.
 #[test]
 fn a_changed_program_is_put_back() -> Result<()> {
     check_changed_binary_is_restored("program", TestExtent::Core)
@@ -241,8 +243,8 @@ fn a_changed_binary_restarts_no_other_member() -> Result<()> {
 fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()> {
     let hosts = extent.pick(&THREE_HOSTS[1..2], &THREE_HOSTS[..]);
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    let folder = cache_dir().join("etcd").join(ETCD_VERSION);
-    let binary = format!("{{ upload = {} }}", hcl_string(&folder.display().to_string()));
+    let dir = cache_dir().join("etcd").join(ETCD_VERSION);
+    let binary = format!("{{ upload = {} }}", hcl_string(&dir.display().to_string()));
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(
         &Configuration::new(&lab, hosts, ETCD_VERSION)?
@@ -254,8 +256,8 @@ fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()
     let address = "etcd_member.this[\"b1\"]";
     let installed = format!("/usr/local/lib/etcd/{ETCD_VERSION}/etcd");
     let sum = |path: &str| -> Result<String> {
-        let said = lab.exec("b1", &format!("sha256sum <{path}"))?.ok()?;
-        Ok(said.split_whitespace().next().context("no sum")?.to_owned())
+        let output = lab.exec("b1", &format!("sha256sum <{path}"))?.ok()?;
+        Ok(output.split_whitespace().next().context("no sum")?.to_owned())
     };
     let right = sum(&installed)?;
     ensure!(terraform.attributes(address)?["binary_sha256"] == right.as_str());
@@ -340,7 +342,7 @@ fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()
     terraform.assert_empty_plan()?;
     ensure!(sum("/proc/$(systemctl show --value -p MainPID etcd-main)/exe")? == right);
 
-    // A state of a provider that did not know the sum yet, and wrote its private state as words.
+    // A state of a provider that did not know the checksum yet, and wrote its private state as words.
     let file = terraform.work_dir().join("terraform.tfstate");
     let mut state: serde_json::Value = serde_json::from_str(&fs::read_to_string(&file)?)?;
     let (mut forgotten, mut words) = (0, 0);
@@ -363,13 +365,17 @@ fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()
     fs::write(&file, serde_json::to_string(&state)?)?;
     let before = processes()?;
     terraform.assert_empty_plan()?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("No changes") || said.contains("0 changed"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(
+        output.contains("No changes") || output.contains("0 changed"),
+        "{output}"
+    );
     ensure!(processes()? == before && terraform.attributes(address)?["binary_sha256"] == right.as_str());
     Ok(())
 }
 
-/// Private state as earlier providers wrote it; `None` if there is no object in it. The text before the last line is the same in both forms.
+/// Converts base64-encoded private state to the format of earlier providers. Returns `None` if it has no object ID. The
+/// text before the last line is the same in both formats.
 fn to_legacy_private_state(private: &str) -> Result<Option<String>> {
     let private = String::from_utf8(STANDARD.decode(private)?)?;
     let start = private.rfind('\n').map_or(0, |end| end + 1);
@@ -386,9 +392,9 @@ fn a_slow_upload_does_not_use_up_the_members_time() -> Result<()> {
         .only_hosts(&["a1"])
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = etcd_lab::cache_dir().join("etcd/3.6.16");
+    let dir = etcd_lab::cache_dir().join("etcd/3.6.16");
     let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?
-        .with_member("binary", format!("{{ upload = {folder:?} }}"))
+        .with_member("binary", format!("{{ upload = {dir:?} }}"))
         .with_member("timeouts", "{ create = \"30s\" }");
     terraform.converge(&configuration.clone().members_on(&[]).render())?;
     let interface = terraform

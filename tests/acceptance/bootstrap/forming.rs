@@ -13,7 +13,7 @@ use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
 use crate::harness::views::{assert_default_views, assert_views, expected_peer_address};
 use crate::lab_prefix;
 
-/// Forms a cluster with one Terraform, looks at it from all sides, and destroys it; then once more with the other.
+/// Bootstraps, checks and destroys a cluster with the first Terraform version, and then again with the second.
 fn check_bootstrap_with_both_terraforms(lab: LabSpec, hosts: &[&str], etcd: &str, terraforms: [&str; 2]) -> Result<()> {
     let lab = lab.only_hosts(hosts).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
@@ -77,7 +77,8 @@ fn check_bootstrap_and_destroy(
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 
-// Every version of etcd with both versions of Terraform, and each way in which routers treat their site's own public addresses.
+// Every version of etcd with both versions of Terraform, and each way in which routers treat their site's own public
+// addresses.
 
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
@@ -175,7 +176,7 @@ fn a_cluster_forms_if_sudo_needs_a_password() -> Result<()> {
 
 #[test]
 fn a_cluster_forms_with_a_bastion_and_a_separate_egress_address() -> Result<()> {
-    // Only the door can be entered from outside; i1's peer port is forwarded, its sshd is not.
+    // Only the bastion can be entered from outside; i1's peer port is forwarded, its sshd is not.
     let mut lab = LabSpec::new(&lab_prefix("form-bastion"))
         .with_site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
         .with_site(Site::new("B", [10, 0, 0, 1], 24, [203, 0, 113, 20]))
@@ -210,7 +211,8 @@ fn a_cluster_forms_with_a_bastion_and_a_separate_egress_address() -> Result<()> 
     Ok(())
 }
 
-/// Sites A and B are on IPv6, with the same private range and even the same private address; C has an IPv4 address only.
+/// Sites A and B are on IPv6, with the same private range and even the same private address; C has an IPv4 address
+/// only.
 #[test]
 fn a_cluster_forms_across_ipv6_and_ipv4_sites() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-six")).dual_stack().start()?;
@@ -239,7 +241,7 @@ fn a_cluster_forms_across_ipv6_and_ipv4_sites() -> Result<()> {
         let near = lab.spec().site_of(viewer)? == lab.spec().site_of(other)?;
         Ok(if near { six(other)?.private } else { six(other)?.public }.into())
     };
-    // Everybody has addresses of both kinds to go out by, and takes that of the kind that is dialled.
+    // Every host has an IPv4 and an IPv6 source address, and uses that of the family that is dialed.
     let heard_by = |viewer: &str, other: &str| match (viewer, other) {
         ("c1", _) => expected_peer_address(&lab, viewer, other),
         (_, "c1") => Ok(six("c1")?.public.into()),

@@ -1,4 +1,5 @@
-//! The preflight names the faults that would break a cluster before anything is changed, and accepts harmless conditions.
+//! The preflight names the faults that would break a cluster before anything is changed, and accepts harmless
+//! conditions.
 
 use std::time::Duration;
 
@@ -49,10 +50,9 @@ fn check_closed_direction(name: &str, extent: TestExtent) -> Result<()> {
         "a1    b1  203.0.113.21:2380  no answer within 5 s  TCP from a1 (203.0.113.11) to b1 port 2380",
     ];
     let before = HostFingerprints::take(&lab)?;
-    let complaints =
-        wrong.assert_error_on_attribute("a closed direction", &good, CLUSTER_ADDRESS, "servers", &words)?;
+    let errors = wrong.assert_error_on_attribute("a closed direction", &good, CLUSTER_ADDRESS, "servers", &words)?;
     before.assert_unchanged(&lab)?;
-    let rows: Vec<&str> = complaints
+    let rows: Vec<&str> = errors
         .iter()
         .flat_map(|complaint| complaint.text.lines())
         .filter(|line| line.contains(":2380 "))
@@ -80,17 +80,17 @@ fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
     let configuration =
         Configuration::new(&lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?.with_cluster("preflight", "{ disk = false }");
     terraform.write_config_and_init(&configuration.render())?;
-    let said = terraform.apply()?;
-    ensure!(!said.contains("Preflight warnings"), "nothing is wrong: {said}");
+    let output = terraform.apply()?;
+    ensure!(!output.contains("Preflight warnings"), "nothing is wrong: {output}");
     assert_one_cluster(&lab, &THREE_HOSTS)?;
     let cluster = terraform.attributes(CLUSTER_ADDRESS)?;
     assert_eq!(
         cluster["source_addresses"],
         serde_json::json!({ "b1": ["203.0.113.29"] })
     );
-    let seen = measured_link(&cluster, "b1", "a1")?;
+    let observed = measured_link(&cluster, "b1", "a1")?;
     assert_eq!(
-        (&seen["address"], &seen["source_address"]),
+        (&observed["address"], &observed["source_address"]),
         (&"203.0.113.11:2380".into(), &"203.0.113.29".into())
     );
     let other = measured_link(&cluster, "a1", "b1")?;
@@ -118,11 +118,11 @@ fn an_egress_address_that_etcd_3_4_would_reject_is_reported() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, "3.4.23")?;
     terraform.write_config_and_init(&configuration.render())?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("see b1 connect from 203.0.113.29")
-            && said.contains("egress_addresses = [\"203.0.113.29\"] of the server b1"),
-        "{said}"
+        output.contains("see b1 connect from 203.0.113.29")
+            && output.contains("egress_addresses = [\"203.0.113.29\"] of the server b1"),
+        "{output}"
     );
     let told = configuration.with_server("b1", "egress_addresses", "[\"203.0.113.29\"]");
     terraform.write_file("main.tf", &told.render())?;
@@ -131,7 +131,7 @@ fn an_egress_address_that_etcd_3_4_would_reject_is_reported() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
-/// Makes the machine's own `date` say what it is not.
+/// Installs a fake `date` on the host that reports the time shifted by `ahead`, an offset in the syntax of `date -d`.
 pub(crate) fn fake_clock(lab: &Lab, host: &str, ahead: &str) -> Result<()> {
     let text = format!("#!/bin/sh\n[ \"$1\" = +%s.%N ] && exec /bin/date -d '{ahead}' +%s.%N\nexec /bin/date \"$@\"\n");
     lab.write_file(host, "/usr/local/bin/date", text.as_bytes())?;
@@ -169,10 +169,10 @@ fn each_problem_of_a_server_is_reported() -> Result<()> {
         "ICMP \"fragmentation needed\" to c1, or a smaller MTU there",
     ];
     wrong.assert_refused_without_change("an MTU that is too large", &good, CLUSTER_ADDRESS, "servers", &words)?;
-    let said = wrong.terraform.run_with_codes("apply", &[])?.flat_text();
+    let output = wrong.terraform.run_with_codes("apply", &[])?.flat_text();
     ensure!(
-        !said.contains("Open the port") && !said.contains("no action is needed"),
-        "{said}"
+        !output.contains("Open the port") && !output.contains("no action is needed"),
+        "{output}"
     );
     lab.open_ports("a1")?;
 
@@ -233,7 +233,7 @@ fn a_port_that_leads_to_another_server_is_reported() -> Result<()> {
     )
 }
 
-/// Site C is 200 ms away, and the way loses packets.
+/// Puts site C at a round-trip time of 200 ms from the other sites, with 2 % packet loss.
 pub(crate) fn make_site_c_slow_and_lossy(lab: &Lab) -> Result<()> {
     let far = Delay {
         ms: 100.0,
@@ -253,7 +253,7 @@ fn a_distant_lossy_site_gets_a_warning_and_longer_timeouts() -> Result<()> {
     make_site_c_slow_and_lossy(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&Configuration::new(&lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?.render())?;
-    let said = terraform
+    let output = terraform
         .run(&[
             "apply",
             "-auto-approve",
@@ -263,17 +263,17 @@ fn a_distant_lossy_site_gets_a_warning_and_longer_timeouts() -> Result<()> {
         ])?
         .ok()?;
     // Terraform breaks lines.
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
         ["A", "B"]
             .iter()
-            .any(|site| said.contains(&format!("Between the networks {site} and C a round trip takes up to 2")))
-            && said.contains("% of the packets are lost"),
-        "{said}"
+            .any(|site| output.contains(&format!("Between the networks {site} and C a round trip takes up to 2")))
+            && output.contains("% of the packets are lost"),
+        "{output}"
     );
     ensure!(
-        !said.contains("networks A and B"),
-        "nothing is wrong between these: {said}"
+        !output.contains("networks A and B"),
+        "nothing is wrong between these: {output}"
     );
     let (heartbeat, election) = assert_timing_fits_200_ms(&terraform)?;
     terraform.apply()?;
@@ -285,7 +285,8 @@ fn a_distant_lossy_site_gets_a_warning_and_longer_timeouts() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
-/// The heartbeat and election timeout in the state, which follow from round trips of 200 ms and a little more.
+/// Checks that the heartbeat interval and the election timeout in the state fit round trips of a little more than 200
+/// ms, and returns both.
 fn assert_timing_fits_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
     let cluster = terraform.attributes(CLUSTER_ADDRESS)?;
     let number = |name: &str| cluster[name].as_i64().unwrap_or_default();
@@ -316,11 +317,11 @@ fn a_new_server_is_checked_first_and_may_lengthen_the_timeouts() -> Result<()> {
         "main.tf",
         &Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?.render(),
     )?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("c1 a1 203.0.113.11:2380 no answer within 5 s")
-            || said.contains("c1    a1  203.0.113.11:2380  no answer within 5 s"),
-        "{said}"
+        output.contains("c1 a1 203.0.113.11:2380 no answer within 5 s")
+            || output.contains("c1    a1  203.0.113.11:2380  no answer within 5 s"),
+        "{output}"
     );
     for host in &hosts[..3] {
         assert_eq!(names_in_hosts_file(&lab, host)?.len(), 3, "{host} was changed");
@@ -328,12 +329,12 @@ fn a_new_server_is_checked_first_and_may_lengthen_the_timeouts() -> Result<()> {
     ensure!(leftovers(&lab, "c1")?.is_empty(), "c1 was changed");
 
     lab.open_ports("a1")?;
-    let said = terraform.apply()?;
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    ensure!(said.contains("new networks (C)"), "{said}");
+    let output = terraform.apply()?;
+    let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
+    ensure!(output.contains("new networks (C)"), "{output}");
     ensure!(
-        said.contains("Between the networks A and C a round trip takes up to 2"),
-        "{said}"
+        output.contains("Between the networks A and C a round trip takes up to 2"),
+        "{output}"
     );
     let (heartbeat, _) = assert_timing_fits_200_ms(&terraform)?;
     for host in hosts {
@@ -371,9 +372,9 @@ fn an_interrupted_preflight_leaves_nothing() -> Result<()> {
         lab.exec("b1", listens)?.success(),
         "what listens ends by itself, and is there yet"
     );
-    // Another one takes over, and says what it would have said.
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("no answer within 5 s"), "{said}");
+    // Another apply takes over, and reports what the first one would have reported.
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("no answer within 5 s"), "{output}");
     before.assert_unchanged(&lab)?;
     let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("they listen", || Ok(lab.exec("b1", listens)?.success()))?;
@@ -388,7 +389,7 @@ fn preflight_listener_units(lab: &Lab, hosts: &[&str]) -> Result<String> {
     hosts.iter().map(|host| Ok(lab.exec(host, script)?.stdout)).collect()
 }
 
-/// Two applies directly after each other, the second one with another name: the first one left nothing in the way.
+/// A refused apply leaves nothing in the way of a second apply that follows at once with another cluster name.
 #[test]
 fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("pre-refused"))
@@ -424,8 +425,8 @@ fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
     let damaged =
         "cp /etc/hosts /run/hosts; printf '# BEGIN etcd cluster first (managed by Terraform)\\n' >>/etc/hosts";
     lab.exec("a2", damaged)?.ok()?;
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("someone edited them"), "{said}");
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("someone edited them"), "{output}");
     none()?;
     lab.exec("a2", "cat /run/hosts >/etc/hosts")?.ok()?;
 
@@ -435,11 +436,11 @@ fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
         Ok(lab.exec("a1", "ss -Hltn sport = :2380 | grep -q 2380")?.success())
     })?;
     terraform.write_file("main.tf", &named("second"))?;
-    let said = terraform.apply_expecting_failure()?;
-    let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = terraform.apply_expecting_failure()?;
+    let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
         flat.contains("in use by the preflight check of the etcd cluster gone") && flat.contains("Then apply again"),
-        "{said}"
+        "{output}"
     );
     // Its 45 s may be over already.
     lab.exec("a1", "systemctl stop preflight-etcd-gone || true")?.ok()?;
@@ -451,7 +452,8 @@ fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
     terraform.destroy().map(drop)
 }
 
-/// How long preflights took, observation included, as the provider's log has it.
+/// Runs `rounds` preflights and returns their durations from the provider's log. Each includes the observation of the
+/// servers.
 fn measure_preflights(lab: &Lab, hosts: &[&str], rounds: usize) -> Result<Vec<Duration>> {
     let mut terraform = Terraform::new(lab, "1.15")?;
     let log = terraform.log_everything();
@@ -476,7 +478,7 @@ fn measure_preflights(lab: &Lab, hosts: &[&str], rounds: usize) -> Result<Vec<Du
     Ok(millis.map(Duration::from_millis).collect())
 }
 
-/// Measures, and holds the preflight to what is promised.
+/// Measures the duration of the preflight, and checks it against the promised time.
 #[test]
 #[ignore = "a measurement: by name, on a quiet machine"]
 fn how_long_it_takes_to_run_the_preflight() -> Result<()> {

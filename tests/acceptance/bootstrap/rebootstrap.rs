@@ -1,4 +1,4 @@
-//! Plans that would take a founded cluster away and make an empty one in its place, and the way back from data that was set aside.
+//! Plans that would replace a bootstrapped cluster with an empty one, and the recovery of data that was moved aside.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -13,13 +13,13 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// The error of a plan with these arguments.
+/// Runs a plan with these arguments, which must fail, and returns its output on one line.
 pub(crate) fn plan_error(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
     let plan = [&["plan", "-input=false", "-no-color"], arguments].concat();
-    let said = terraform.run(&plan)?;
-    ensure!(!said.success(), "the plan succeeded:\n{}", said.stdout);
+    let output = terraform.run(&plan)?;
+    ensure!(!output.success(), "the plan succeeded:\n{}", output.stdout);
     // A terminal's frame, and lines that are wrapped.
-    let words: Vec<&str> = said
+    let words: Vec<&str> = output
         .stderr
         .split_whitespace()
         .filter(|word| !"╷│╵".contains(word))
@@ -27,7 +27,7 @@ pub(crate) fn plan_error(terraform: &Terraform<'_>, arguments: &[&str]) -> Resul
     Ok(words.join(" "))
 }
 
-/// The same, where another alias of the provider has these blocks.
+/// Returns the configuration `text` with `blocks` assigned to a second alias of the provider.
 pub(crate) fn move_to_provider_alias(text: &str, blocks: &[&str]) -> Result<String> {
     let start = text.find("provider \"etcd\" {").context("no provider")?;
     let end = start + text[start..].find("\n}\n").context("no end")? + 3;
@@ -53,8 +53,8 @@ fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> 
 fn check_cluster_is_not_replaced(name: &str, extent: TestExtent) -> Result<()> {
     let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, hosts)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, hosts)?;
+    let terraform = &fixture.terraform;
     terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
     let before = member_start_times(&lab, hosts)?;
@@ -70,61 +70,64 @@ fn check_cluster_is_not_replaced(name: &str, extent: TestExtent) -> Result<()> {
     for text in [&elsewhere, &all] {
         terraform.write_file("main.tf", text)?;
         for arguments in [&[][..], &["-refresh=false"], &["-parallelism=1"]] {
-            let said = plan_error(terraform, arguments)?;
-            ensure!(said.contains(would_be_empty), "{said}");
-            ensure!(said.contains("moved { from = etcd_cluster.<old>"), "{said}");
+            let output = plan_error(terraform, arguments)?;
+            ensure!(output.contains(would_be_empty), "{output}");
+            ensure!(output.contains("moved { from = etcd_cluster.<old>"), "{output}");
         }
     }
     // With another alias of the provider, which is a process of its own.
     let aliased = move_to_provider_alias(&all, &["\"etcd_cluster\" \"other\" {", "\"etcd_member\" \"node\" {"])?;
     terraform.write_file("main.tf", &aliased)?;
     for arguments in [&[][..], &["-parallelism=1"]] {
-        let said = plan_error(terraform, arguments)?;
-        ensure!(said.contains(would_be_empty), "{said}");
+        let output = plan_error(terraform, arguments)?;
+        ensure!(output.contains(would_be_empty), "{output}");
     }
-    // Followed word by word.
+    // The advice is followed exactly.
     let moved = "moved {\n  from = etcd_cluster.main\n  to   = etcd_cluster.other\n}\nmoved {\n  from = etcd_member.this\n  to   = etcd_member.node\n}\n";
     terraform.write_file("main.tf", &(all + moved))?;
-    let said = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    ensure!(said.contains("0 to add, 0 to change, 0 to destroy"), "{said}");
+    let output = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+    ensure!(output.contains("0 to add, 0 to change, 0 to destroy"), "{output}");
 
     // Another name: at the same address, and at another one.
     terraform.write_file("main.tf", &base.replace("name = \"main\"", "name = \"prod\""))?;
-    let said = plan_error(terraform, &[])?;
+    let output = plan_error(terraform, &[])?;
     ensure!(
-        said.contains("Code: cluster-identity-changed") && said.contains("(\"main\")"),
-        "{said}"
+        output.contains("Code: cluster-identity-changed") && output.contains("(\"main\")"),
+        "{output}"
     );
     terraform.write_file("main.tf", &elsewhere.replace("name = \"main\"", "name = \"prod\""))?;
-    let said = plan_error(terraform, &[])?;
+    let output = plan_error(terraform, &[])?;
     ensure!(
-        said.contains(would_be_empty) && said.contains("Write `name = \"main\"` again"),
-        "{said}"
+        output.contains(would_be_empty) && output.contains("Write `name = \"main\"` again"),
+        "{output}"
     );
 
     terraform.write_file("main.tf", &base)?;
-    let said = plan_error(terraform, &["-replace=etcd_cluster.main"])?;
-    ensure!(said.contains(would_be_empty) && said.contains("leave it out"), "{said}");
+    let output = plan_error(terraform, &["-replace=etcd_cluster.main"])?;
+    ensure!(
+        output.contains(would_be_empty) && output.contains("leave it out"),
+        "{output}"
+    );
 
     // The state was lost.
     let kept = std::fs::read(terraform.work_dir().join("terraform.tfstate"))?;
     terraform.delete_state()?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("Cluster main can't be bootstrapped") && said.contains("import {"),
-        "{said}"
+        output.contains("Cluster main can't be bootstrapped") && output.contains("import {"),
+        "{output}"
     );
-    ensure!(!said.contains("destroy"), "{said}");
+    ensure!(!output.contains("destroy"), "{output}");
     std::fs::write(terraform.work_dir().join("terraform.tfstate"), kept)?;
 
     // Protected.
     let protected = Configuration::new(&lab, hosts, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
     terraform.write_file("main.tf", &protected.render())?;
     terraform.apply()?;
-    let said = plan_error(terraform, &["-destroy"])?;
+    let output = plan_error(terraform, &["-destroy"])?;
     ensure!(
-        said.contains("The cluster main is protected from being destroyed"),
-        "{said}"
+        output.contains("The cluster main is protected from being destroyed"),
+        "{output}"
     );
     ensure!(
         !terraform
@@ -133,7 +136,7 @@ fn check_cluster_is_not_replaced(name: &str, extent: TestExtent) -> Result<()> {
     );
     ensure!(member_start_times(&lab, hosts)? == before, "members were stopped");
     writer.stop()?.assert_nothing_lost()?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     terraform.write_file(
         "main.tf",
         &protected.with_cluster("deletion_protection", "false").render(),
@@ -146,12 +149,12 @@ fn check_cluster_is_not_replaced(name: &str, extent: TestExtent) -> Result<()> {
     recover_moved_aside_data(&lab, terraform, &base)
 }
 
-/// The guide on disaster recovery, word by word.
+/// Follows the disaster recovery guide to bring back a cluster from data that was moved aside.
 pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, base: &str) -> Result<()> {
     terraform.write_file("main.tf", base)?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("Code: founded-empty"), "{said}");
-    ensure!(said.contains("/var/lib/etcd/main.removed-"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("Code: founded-empty"), "{output}");
+    ensure!(output.contains("/var/lib/etcd/main.removed-"), "{output}");
     ensure!(run_etcdctl(lab, "a1", "get kept")?.trim().is_empty());
     terraform.destroy()?;
 
@@ -165,13 +168,13 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
         .nth(1)
         .and_then(|rest| rest.split("```").next())
         .context("no commands")?;
-    // The oldest that lies there is the one before it was founded empty.
+    // The oldest directory is the one from before the empty bootstrap.
     let aside = lab.exec("a1", "ls -d /var/lib/etcd/main.removed-* | head -n 1")?.ok()?;
     let commands = commands
         .replace("/var/lib/etcd/main.removed-20260101T000000Z", aside.trim())
         .replace("/usr/local/lib/etcd/3.6.16", &format!("/opt/etcd/{ETCD_VERSION}"));
-    let said = lab.exec("a1", &format!("set -eu\n{commands}"))?.ok()?;
-    ensure!(said.to_lowercase().contains("revision"), "{said}");
+    let output = lab.exec("a1", &format!("set -eu\n{commands}"))?.ok()?;
+    ensure!(output.to_lowercase().contains("revision"), "{output}");
     let snapshot = lab.exec("a1", "base64 -w0 /root/main.db")?.ok()?;
     terraform.write_file("main.db.base64", snapshot.trim())?;
     terraform.run_shell("base64 -d main.db.base64 >main.db")?;

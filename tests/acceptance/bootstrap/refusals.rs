@@ -1,4 +1,4 @@
-//! Wrong input: each with the right words on the right attribute, and nothing changed on any server.
+//! Wrong input is refused with the right message on the right attribute, and nothing changes on any server.
 
 use std::process::Stdio;
 
@@ -16,23 +16,23 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const CLUSTER_ADDRESS: &str = "etcd_cluster.main";
 
-/// Configurations of one lab that are to be refused.
+/// Applies wrong configurations in one lab, and checks that each is refused.
 pub(crate) struct RefusalTester<'a> {
     lab: &'a Lab,
-    /// Where they are applied.
+    /// The working directory in which the wrong configurations are applied.
     pub terraform: Terraform<'a>,
 }
 
 impl<'a> RefusalTester<'a> {
-    /// With a configuration that is good.
+    /// Initializes a working directory with the valid configuration `good`.
     pub(crate) fn new(lab: &'a Lab, terraform: &str, good: &Configuration) -> Result<Self> {
         let terraform = Terraform::new(lab, terraform)?;
         terraform.write_config_and_init(&good.render())?;
         Ok(Self { lab, terraform })
     }
 
-    /// Applies from an empty state, wants an error with the words on the attribute of the block at `address`, and the hosts as
-    /// they were.
+    /// Applies `configuration` from an empty state. Expects an error with all of `words` on `attribute` of the block at
+    /// `address`, and that no host changed.
     pub(crate) fn assert_refused_without_change(
         &self,
         what: &str,
@@ -46,7 +46,8 @@ impl<'a> RefusalTester<'a> {
         before.assert_unchanged(self.lab).with_context(|| what.to_owned())
     }
 
-    /// The same without a look at the hosts, so that several refusals can share one. Returns all errors.
+    /// Like [`Self::assert_refused_without_change`], but does not check the hosts, so that several refusals can share
+    /// one such check. Returns all errors.
     pub(crate) fn assert_error_on_attribute(
         &self,
         what: &str,
@@ -57,14 +58,14 @@ impl<'a> RefusalTester<'a> {
     ) -> Result<Vec<ErrorDiagnostic>> {
         self.terraform.delete_state()?;
         self.terraform.write_file("main.tf", &configuration.render())?;
-        let complaints = self.terraform.apply_errors().with_context(|| what.to_owned())?;
-        ErrorDiagnostic::assert_on_attribute(&complaints, address, attribute, words)
-            .with_context(|| what.to_owned())?;
-        Ok(complaints)
+        let errors = self.terraform.apply_errors().with_context(|| what.to_owned())?;
+        ErrorDiagnostic::assert_on_attribute(&errors, address, attribute, words).with_context(|| what.to_owned())?;
+        Ok(errors)
     }
 }
 
-/// All servers with little patience, and an `ssh` that an error about the connection can point to.
+/// A configuration whose servers have a short create timeout, and an `ssh` attribute that a connection error can point
+/// to.
 fn config_with_short_timeouts(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
     hosts
         .iter()
@@ -283,7 +284,7 @@ fn a_taken_port_foreign_data_and_a_down_server_are_refused() -> Result<()> {
     )?;
     lab.exec("c1", "rm -r /var/lib/etcd")?.ok()?;
 
-    // A server that is there when it is looked at, and gone when the cluster is to be founded.
+    // A server that is up when it is observed, and down when the cluster is to be bootstrapped.
     lab.power_off("b1")?;
     wrong.assert_refused_without_change(
         "a server that is down",

@@ -1,4 +1,4 @@
-//! `etcd_server`: facts, and wrong input that is told before anything is done.
+//! `etcd_server`: the facts that it reads, and wrong input that is reported before any change.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{HostSpec, Lab, LabSpec, PASSWORD, Site};
@@ -128,10 +128,10 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
     ErrorDiagnostic::assert_on_attribute(&terraform.apply_errors()?, "etcd_server.i1", "ssh", &words)?;
     ensure!(pinned()? == first, "the new key was pinned");
 
-    // The new key is said to be right, once.
+    // The user declares the new key to be right, once.
     let second = lab.host_key("door")?;
-    let said = behind(&format!(", host_key = {}", hcl_string(&second)));
-    terraform.write_file("main.tf", &changed.clone().with_server("i1", "ssh", said).render())?;
+    let output = behind(&format!(", host_key = {}", hcl_string(&second)));
+    terraform.write_file("main.tf", &changed.clone().with_server("i1", "ssh", output).render())?;
     terraform.apply()?;
     ensure!(pinned()? == format!("203.0.113.12 {second}"), "{} is pinned", pinned()?);
     terraform.assert_empty_plan()?;
@@ -176,17 +176,17 @@ fn an_unusable_known_hosts_line_is_reported() -> Result<()> {
             .with_ssh("host_key_checking", hcl_string("accept_new"))
             .render(),
     )?;
-    let said = terraform.apply()?;
+    let output = terraform.apply()?;
     ensure!(
-        said.contains("The host key of server a1 was not checked") && said.contains("own-known:1"),
-        "{said}"
+        output.contains("The host key of server a1 was not checked") && output.contains("own-known:1"),
+        "{output}"
     );
-    let said = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    ensure!(!said.contains("was not checked"), "it is pinned by now: {said}");
+    let output = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+    ensure!(!output.contains("was not checked"), "it is pinned by now: {output}");
     Ok(())
 }
 
-/// As CIS and others have it: SSH forwards nothing. One of them has no gzip.
+/// SSH forwarding is disabled on the servers, as the CIS benchmarks require. One server has no gzip.
 #[test]
 fn a_cluster_on_hardened_machines_forms() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
@@ -221,10 +221,10 @@ fn an_old_systemd_is_refused() -> Result<()> {
             .only_servers()
             .render(),
     )?;
-    let said = with_fake_program(&lab, "a1", "systemctl", "systemd 219", || {
+    let output = with_fake_program(&lab, "a1", "systemctl", "systemd 219", || {
         terraform.apply_expecting_failure()
     })?;
-    ensure!(said.contains("has systemd 219"), "{said}");
+    ensure!(output.contains("has systemd 219"), "{output}");
     with_fake_program(&lab, "a1", "systemctl", "systemd 239 (239-82.el8)", || {
         terraform.apply()
     })

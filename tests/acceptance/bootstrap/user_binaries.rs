@@ -1,4 +1,5 @@
-//! The user's own etcd in the folder where the provider installs its programs: only the provider's are replaced and deleted.
+//! The user's own etcd is in the directory where the provider installs its binaries. Only the provider's binaries are
+//! replaced and deleted.
 
 use anyhow::Result;
 use etcd_lab::{Lab, LabSpec, cache_dir};

@@ -1,4 +1,4 @@
-//! A machine of a running cluster shows another host key. Each test does what the error says, word by word.
+//! A machine of a running cluster presents another host key. Each test follows the error's advice exactly.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -17,21 +17,21 @@ struct HostKeyAdvice(Vec<String>);
 
 impl HostKeyAdvice {
     fn from_failed_apply(terraform: &Terraform) -> Result<Self> {
-        let complaints = terraform.apply_errors()?;
-        let error = complaints.iter().find(|one| one.text.contains("HOST KEY HAS CHANGED"));
-        let error = error.with_context(|| format!("no error about a host key: {complaints:#?}"))?;
+        let errors = terraform.apply_errors()?;
+        let error = errors.iter().find(|one| one.text.contains("HOST KEY HAS CHANGED"));
+        let error = error.with_context(|| format!("no error about a host key: {errors:#?}"))?;
         eprintln!("{}", error.text);
         let lines = error.text.lines().filter_map(|line| line.strip_prefix("  "));
         Ok(Self(lines.map(str::to_owned).collect()))
     }
 
-    /// The value of the attribute to write.
+    /// The value that the error advises for the attribute `host_key`.
     fn host_key(&self) -> Result<&str> {
         let found = self.0.iter().find_map(|line| line.strip_prefix("host_key = "));
         found.with_context(|| format!("no attribute in {:#?}", self.0))
     }
 
-    /// Runs its commands, with the addresses of these servers.
+    /// Runs the advised commands, with the addresses of `servers` filled in.
     fn run_commands(&self, terraform: &Terraform, servers: &[&str]) -> Result<()> {
         let starts = ["ssh-keygen ", "printf ", "terraform ", "ETCD_"];
         let is_command = |line: &&String| starts.iter().any(|start| line.starts_with(start));

@@ -1,4 +1,5 @@
-//! After a clean create of every block a refresh finds nothing changed, and what a plan must know of the founding it knows all the same.
+//! After a clean create of every block, a refresh finds no change, and a plan still knows that the cluster is
+//! bootstrapped.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Delay, Lab, LabSpec};
@@ -25,7 +26,7 @@ fn plan_output_and_exit_code(terraform: &Terraform, arguments: &[&str]) -> Resul
     Ok((format!("{}{}", output.stdout, output.stderr), output.code))
 }
 
-/// All data is gone, as after a disk that was not mounted. The files of the cluster are there.
+/// Stops all members and deletes their data, as if their disks were not mounted. The cluster's other files stay.
 fn lose_all_data(lab: &Lab) -> Result<()> {
     for host in THREE_HOSTS {
         lab.exec(host, "systemctl stop etcd-main; rm -rf /var/lib/etcd/main/member")?
@@ -42,9 +43,10 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     lab.set_all_link_delays(Delay::ms(27.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let folder = terraform.work_dir().join("snapshots").display().to_string();
-    let snapshot = crate::disasters::snapshots::snapshot_hcl(&format!("  directory = {}", hcl_string(&folder)));
-    // A look at the cluster counts what is written, and with access control on a refresh that tries a password is.
+    let dir = terraform.work_dir().join("snapshots").display().to_string();
+    let snapshot = crate::disasters::snapshots::snapshot_hcl(&format!("  directory = {}", hcl_string(&dir)));
+    // Reading the cluster's status counts what is written, and with access control on, a refresh that tries a password
+    // is a write.
     let access = ACCESS_CONTROL_HCL.split_once("data ").context("no data source")?.0;
     let whole = |configuration: &Configuration| configuration.render() + access + CLIENT_CERTIFICATE_HCL + &snapshot;
     terraform.write_config_and_init(&whole(&configuration))?;
@@ -61,23 +63,24 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
         bootstrap_phase(&terraform)?
     );
 
-    // The state is from before the founding. The provider still detects the founding: by the refresh, or else by asking the servers.
+    // The state is from before the bootstrap. The provider still detects the bootstrap: by the refresh, or else by
+    // querying the servers.
     let other = configuration.clone().with_cluster("name", hcl_string("other")).render();
     terraform.write_file("main.tf", &other)?;
     for arguments in [&[][..], &["-refresh=false"]] {
-        let (said, code) = plan_output_and_exit_code(&terraform, arguments)?;
+        let (output, code) = plan_output_and_exit_code(&terraform, arguments)?;
         ensure!(
-            code == 1 && said.contains("Code: cluster-identity-changed"),
-            "{code}: {said}"
+            code == 1 && output.contains("Code: cluster-identity-changed"),
+            "{code}: {output}"
         );
     }
 
-    // With all data lost it is not founded again.
+    // With all data lost it is not bootstrapped again.
     terraform.write_file("main.tf", &whole(&configuration))?;
     let cluster = assert_one_cluster(&lab, &THREE_HOSTS)?;
     lose_all_data(&lab)?;
-    let (said, _) = plan_output_and_exit_code(&terraform, &["-refresh-only"])?;
-    ensure!(!said.contains("stranded"), "it would be founded again: {said}");
+    let (output, _) = plan_output_and_exit_code(&terraform, &["-refresh-only"])?;
+    ensure!(!output.contains("stranded"), "it would be founded again: {output}");
     terraform
         .run(&[
             "apply",
@@ -96,7 +99,7 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Measured values differ at each look. The state and an output with the whole status stay the same.
+/// Measured values differ at each read, but the state and an output with the whole status must stay the same.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_of_a_healthy_cluster_stays_the_same() -> Result<()> {
@@ -107,13 +110,14 @@ fn the_status_of_a_healthy_cluster_stays_the_same() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&(Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render() + STATUS_HCL))?;
     terraform.apply()?;
-    // The first refresh records that the cluster is founded.
+    // The first refresh records that the cluster is bootstrapped.
     terraform.run(&["apply", "-refresh-only", "-auto-approve"])?.ok()?;
-    // The exit code says nothing here: with any data source it is 2 in Terraform 1.15. The plan has the state before and after.
-    let look = "terraform plan -refresh-only -input=false -out=refresh >/dev/null && python3 -m zipfile -e refresh both && grep -q etcd_cluster_status both/tfstate
+    // The exit code says nothing here: with any data source it is 2 in Terraform 1.15. The plan has the state before
+    // and after.
+    let probe = "terraform plan -refresh-only -input=false -out=refresh >/dev/null && python3 -m zipfile -e refresh both && grep -q etcd_cluster_status both/tfstate
         diff both/tfstate-prev both/tfstate | grep '^[<>]' | grep -v '\"serial\"\\|\"lineage\"' | cut -c1-300; true";
     for number in 1..=12 {
-        let changed = terraform.run_shell(look)?.ok()?;
+        let changed = terraform.run_shell(probe)?.ok()?;
         ensure!(changed.is_empty(), "look {number}: {changed}");
     }
     terraform.assert_empty_plan()

@@ -1,4 +1,5 @@
-//! Only `etcd_cluster` is applied, and then everything. That is also what an apply leaves that ends between the cluster and its members.
+//! Only `etcd_cluster` is applied, and then everything. An apply that ends between the cluster and its members leaves
+//! the same state.
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::LabSpec;
@@ -21,9 +22,9 @@ fn each_change_converges_after_the_cluster_alone() -> Result<()> {
         .only_hosts(&all)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let in_two = |what: &str, wanted: &Configuration, options: &[&str]| -> Result<()> {
+    let in_two = |what: &str, desired: &Configuration, options: &[&str]| -> Result<()> {
         eprintln!("{what}");
-        terraform.write_file("main.tf", &wanted.render())?;
+        terraform.write_file("main.tf", &desired.render())?;
         let alone = terraform.run_with_codes("apply", &[&["-target=etcd_cluster.main"], options].concat())?;
         alone.expect_success().with_context(|| format!("{what}: the cluster"))?;
         terraform
@@ -31,8 +32,8 @@ fn each_change_converges_after_the_cluster_alone() -> Result<()> {
             .with_context(|| format!("{what}: everything"))
             .map(drop)
     };
-    let converges = |what: &str, wanted: &Configuration, options: &[&str]| -> Result<()> {
-        in_two(what, wanted, options)?;
+    let converges = |what: &str, desired: &Configuration, options: &[&str]| -> Result<()> {
+        in_two(what, desired, options)?;
         terraform.assert_empty_plan().context(what.to_owned())?;
         ensure!(
             run_etcdctl(&lab, "a1", "get kept")?.contains("yes"),
@@ -41,64 +42,64 @@ fn each_change_converges_after_the_cluster_alone() -> Result<()> {
         Ok(())
     };
     let three = Configuration::new(&lab, &all, ETCD_VERSION)?;
-    let mut wanted = Configuration::new(&lab, &["a1"], ETCD_VERSION)?;
-    terraform.write_config_and_init(&wanted.render())?;
-    in_two("bootstrap", &wanted, &[])?;
+    let mut desired = Configuration::new(&lab, &["a1"], ETCD_VERSION)?;
+    terraform.write_config_and_init(&desired.render())?;
+    in_two("bootstrap", &desired, &[])?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
 
-    wanted.servers = three.servers.clone();
-    converges("more servers", &wanted, &[])?;
-    wanted = wanted
+    desired.servers = three.servers.clone();
+    converges("more servers", &desired, &[])?;
+    desired = desired
         .with_cluster("heartbeat_interval", "150")
         .with_cluster("election_timeout", "1500");
-    converges("timing", &wanted, &[])?;
-    wanted = wanted
+    converges("timing", &desired, &[])?;
+    desired = desired
         .with_server("a2", "peer_port", "2390")
         .with_server("a2", "client_port", "2389");
-    converges("ports", &wanted, &[])?;
-    wanted = wanted
+    converges("ports", &desired, &[])?;
+    desired = desired
         .with_server("b1", "outbound_only", "true")
         .with_server("b1", "peer_port", "2391");
-    converges("links", &wanted, &[])?;
-    wanted.servers.insert("b1".to_owned(), three.servers["b1"].clone());
-    wanted = wanted
+    converges("links", &desired, &[])?;
+    desired.servers.insert("b1".to_owned(), three.servers["b1"].clone());
+    desired = desired
         .with_server("a2", "network", hcl_string("elsewhere"))
         .with_server("a2", "instance_id", hcl_string("first"));
-    converges("addresses", &wanted, &[])?;
+    converges("addresses", &desired, &[])?;
     reinstall(&lab, "a2", HostKey::Kept)?;
-    wanted = wanted.with_server("a2", "instance_id", hcl_string("second"));
-    converges("a new machine", &wanted, &[])?;
+    desired = desired.with_server("a2", "instance_id", hcl_string("second"));
+    converges("a new machine", &desired, &[])?;
 
     let tls = |more: &str| format!(r#"{{ extra_names = ["etcd.example"], certificate_lifetime = "2000h", {more} }}"#);
-    wanted = wanted.with_cluster("tls", tls(""));
-    converges("certificates", &wanted, &[])?;
-    wanted = wanted.with_cluster("tls", tls(r#"revoked = ["0123456789abcdef"]"#));
-    converges("a revocation", &wanted, &[])?;
-    wanted = wanted.with_cluster("tls", tls(r#"ca_rotation = "1""#));
-    in_two("trusting new CAs", &wanted, &[])?;
-    in_two("issuing by new CAs", &wanted, &[])?;
-    converges("forgetting old CAs", &wanted, &[])?;
+    desired = desired.with_cluster("tls", tls(""));
+    converges("certificates", &desired, &[])?;
+    desired = desired.with_cluster("tls", tls(r#"revoked = ["0123456789abcdef"]"#));
+    converges("a revocation", &desired, &[])?;
+    desired = desired.with_cluster("tls", tls(r#"ca_rotation = "1""#));
+    in_two("trusting new CAs", &desired, &[])?;
+    in_two("issuing by new CAs", &desired, &[])?;
+    converges("forgetting old CAs", &desired, &[])?;
 
-    wanted.servers.remove("a2");
-    terraform.write_file("main.tf", &wanted.render())?;
+    desired.servers.remove("a2");
+    terraform.write_file("main.tf", &desired.render())?;
     terraform
         .run_with_codes("apply", &["-target=etcd_cluster.main"])?
         .expect_refusal("server-removal-member-listed", &["without `-target`"])?;
-    terraform.converge(&wanted.render()).context("fewer servers")?;
+    terraform.converge(&desired.render()).context("fewer servers")?;
     lab.power_off("b1")?;
-    wanted.servers.remove("b1");
-    wanted = wanted.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
+    desired.servers.remove("b1");
+    desired = desired.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
     terraform.checker.forget_history();
-    converges("a recovery", &wanted, &[])?;
+    converges("a recovery", &desired, &[])?;
 
     let file = terraform.work_dir().join("main.db");
     let snapshot = snapshot_hcl(&format!("path = {}", hcl_string(&file.display().to_string())));
-    terraform.converge(&(wanted.render() + &snapshot))?;
+    terraform.converge(&(desired.render() + &snapshot))?;
     terraform.run(&["state", "rm", "etcd_snapshot.main"])?.ok()?;
     reinstall(&lab, "a1", HostKey::Kept)?;
-    wanted = wanted
+    desired = desired
         .with_cluster("recovery", "null")
         .with_cluster("restore", restore_hcl(&file, ""));
     terraform.checker.forget_history();
-    converges("a restore", &wanted, &["-replace=etcd_cluster.main"])
+    converges("a restore", &desired, &["-replace=etcd_cluster.main"])
 }

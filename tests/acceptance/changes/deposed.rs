@@ -1,5 +1,5 @@
-//! `create_before_destroy`: Terraform creates the new object first, and then deletes the old one, on the same thing in the world. The
-//! delete takes nothing away.
+//! `create_before_destroy`: Terraform creates the new object and then deletes the old one, although both are the same
+//! real member, user or role. That delete must remove nothing.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const CREATE_BEFORE_DESTROY: &str = "create_before_destroy = true";
 const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 
-/// The cluster with these lines in the `lifecycle` of its members, and more resources.
+/// Renders the cluster with `lifecycle` as the lifecycle block of its members, followed by the resources in `more`.
 fn config_with_lifecycle(lab: &Lab, lifecycle: &str, more: &str) -> Result<String> {
     let text = Configuration::new(lab, &HOSTS, ETCD_VERSION)?.render();
     let server = "server = each.key\n";
@@ -40,7 +40,8 @@ resource "terraform_data" "after" {
 }
 "#;
 
-/// Replaces all with what `text` says in this round, and is killed when the new objects were created and the old ones were not deleted.
+/// Starts an apply of `text` that replaces all members, and kills it after the new objects are created and before the
+/// old ones are deleted.
 pub(crate) fn kill_between_creates_and_deletes(terraform: &Terraform<'_>, text: &str, round: u8) -> Result<()> {
     std::fs::remove_file(terraform.work_dir().join("began"))?;
     terraform.write_file("hold", "")?;
@@ -57,7 +58,8 @@ pub(crate) fn kill_between_creates_and_deletes(terraform: &Terraform<'_>, text: 
     Ok(())
 }
 
-/// Replaces all in this round, and is killed while the create of c1 waits for its server. Its old object is deposed then, and there is no new one.
+/// Starts an apply that replaces all members, and kills it while the create of c1 waits for its server. The old object
+/// of c1 is then deposed, and there is no new one.
 fn kill_during_create(lab: &Lab, terraform: &Terraform<'_>, text: &str, round: u8) -> Result<()> {
     lab.stop_sshd("c1")?;
     terraform.write_file("main.tf", &text.replace("default = 1", &format!("default = {round}")))?;
@@ -81,13 +83,13 @@ fn create_before_destroy_survives_each_kind_of_kill() -> Result<()> {
 
 fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
+    let terraform = &fixture.terraform;
     let before = member_start_times(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let is_as_it_was = |what: &str| -> Result<()> {
         eprintln!("{what}");
-        scene.assert_healthy()?;
+        fixture.assert_healthy()?;
         ensure!(
             member_start_times(&lab, &HOSTS)? == before,
             "{what}: members were restarted"
@@ -102,8 +104,8 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
 
     terraform.write_file("main.tf", &config_with_lifecycle(&lab, CREATE_BEFORE_DESTROY, "")?)?;
     let replace = [&APPLY_ARGUMENTS[..], &["-replace=etcd_member.this[\"b1\"]"]].concat();
-    let said = terraform.run(&replace)?.ok()?;
-    ensure!(said.contains("1 added") && said.contains("1 destroyed"), "{said}");
+    let output = terraform.run(&replace)?.ok()?;
+    ensure!(output.contains("1 added") && output.contains("1 destroyed"), "{output}");
     is_as_it_was("one is replaced")?;
 
     let trigger = "replace_triggered_by = [terraform_data.trigger]";
@@ -111,10 +113,10 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
     // Killed when the new ones were created and the old ones were not deleted.
     let goes_on_after_a_kill = |round: u8, arguments: &[&str]| -> Result<()> {
         kill_between_creates_and_deletes(terraform, &inherited, round)?;
-        let said = terraform.run(&[&APPLY_ARGUMENTS[..], arguments].concat())?.ok()?;
-        ensure!(said.contains("deposed object"), "{said}");
-        // The run that made the new ones is gone, so nothing but the servers tells of them.
-        ensure!(said.contains("on server b1 was not removed"), "{said}");
+        let output = terraform.run(&[&APPLY_ARGUMENTS[..], arguments].concat())?.ok()?;
+        ensure!(output.contains("deposed object"), "{output}");
+        // The run that made the new ones is gone, so only the servers have a record of them.
+        ensure!(output.contains("on server b1 was not removed"), "{output}");
         is_as_it_was(&format!("killed in between; {arguments:?}"))
     };
     if extent == TestExtent::Core {
@@ -131,8 +133,8 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
     )?)?;
     terraform.apply()?;
     let second = [&APPLY_ARGUMENTS[..], &["-var=round=2"]].concat();
-    let said = terraform.run(&second)?.ok()?;
-    ensure!(said.contains("etcd_member.this[\"c1\"] (deposed object"), "{said}");
+    let output = terraform.run(&second)?.ok()?;
+    ensure!(output.contains("etcd_member.this[\"c1\"] (deposed object"), "{output}");
     let planned = [
         "plan",
         "-detailed-exitcode",
@@ -141,7 +143,7 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
         "-var=round=2",
     ];
     ensure!(terraform.run(&planned)?.code == 0);
-    assert_members_undisturbed(&scene, &lab, &before, "all are replaced")?;
+    assert_members_undisturbed(&fixture, &lab, &before, "all are replaced")?;
 
     // They inherit it of what depends on them.
     terraform.write_file("main.tf", &inherited.replace("default = 1", "default = 3"))?;
@@ -157,20 +159,20 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
     eprintln!("{written}");
     written.assert_nothing_lost()?;
 
-    // And one server is down by then: the cluster tells whose its member is.
+    // And one server is down by then: the cluster has the claim on its member.
     kill_between_creates_and_deletes(terraform, &inherited, 7)?;
     lab.power_off("c1")?;
     terraform.checker.allow_degraded_on("server-unreached");
-    let said = terraform.apply()?;
-    ensure!(said.contains("on server c1 was not removed"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("on server c1 was not removed"), "{output}");
     let members = crate::harness::observe::member_list(&lab, "a1")?;
     ensure!(members.len() == 3, "a member was removed: {members:?}");
     lab.power_on("c1")?;
     terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
 
-    // A member that really leaves does, though it was replaced before. Its object is deleted after its cluster was changed, so the server
-    // goes in the next apply.
+    // A member that really leaves does, though it was replaced before. Its object is deleted after its cluster was
+    // changed, so the server goes in the next apply.
     terraform.write_config_and_init(
         &Configuration::new(&lab, &HOSTS, ETCD_VERSION)?
             .members_on(&["a1", "b1"])
@@ -179,12 +181,12 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
     terraform.apply()?;
     terraform.write_config_and_init(&Configuration::new(&lab, &["a1", "b1"], ETCD_VERSION)?.render())?;
     terraform.apply()?;
-    let scene = ClusterFixture {
+    let fixture = ClusterFixture {
         member_hosts: vec!["a1", "b1"],
-        ..scene
+        ..fixture
     };
-    scene.assert_healthy()?;
-    scene.terraform.destroy()?;
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy()?;
     for host in HOSTS {
         let left = crate::harness::observe::leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
@@ -193,14 +195,14 @@ fn check_create_before_destroy(name: &str, extent: TestExtent) -> Result<()> {
 }
 
 fn assert_members_undisturbed(
-    scene: &ClusterFixture<'_>,
+    fixture: &ClusterFixture<'_>,
     lab: &Lab,
     before: &BTreeMap<String, u64>,
     what: &str,
 ) -> Result<()> {
     eprintln!("{what}");
     eventually("all are of one cluster", || {
-        Ok(crate::harness::observe::assert_one_cluster(lab, &HOSTS)? == scene.cluster_id)
+        Ok(crate::harness::observe::assert_one_cluster(lab, &HOSTS)? == fixture.cluster_id)
     })?;
     ensure!(
         member_start_times(lab, &HOSTS)? == *before,
@@ -216,20 +218,20 @@ fn assert_members_undisturbed(
     Ok(())
 }
 
-/// Terraform brings the provider nothing of a tainted object's private state.
+/// Terraform does not pass the private state of a tainted object to the provider.
 #[test]
 fn a_tainted_member_is_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("tainted")).only_hosts(&HOSTS).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
-    scene.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
-    let said = scene.terraform.run(&APPLY_ARGUMENTS)?.ok()?;
-    ensure!(said.contains("1 added, 0 changed, 1 destroyed"), "{said}");
-    scene.assert_healthy()?;
+    fixture.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
+    let output = fixture.terraform.run(&APPLY_ARGUMENTS)?.ok()?;
+    ensure!(output.contains("1 added, 0 changed, 1 destroyed"), "{output}");
+    fixture.assert_healthy()?;
     writer.stop()?.assert_nothing_lost()?;
     // And one that is not created again.
-    scene.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
-    scene.terraform.destroy()?;
+    fixture.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
+    fixture.terraform.destroy()?;
     for host in HOSTS {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
@@ -237,7 +239,8 @@ fn a_tainted_member_is_replaced() -> Result<()> {
     Ok(())
 }
 
-/// Terraform then deletes each member and creates it at the same time. With a low `-parallelism` it deletes some before it creates any.
+/// After a block is renamed without `moved`, Terraform deletes and creates each member at the same time. With a low
+/// `-parallelism` it deletes some before it creates any.
 #[test]
 fn a_member_block_renamed_without_moved_loses_no_write() -> Result<()> {
     check_renamed_block("label", TestExtent::Core)
@@ -251,7 +254,7 @@ fn a_renamed_member_block_loses_no_write_at_any_parallelism() -> Result<()> {
 
 fn check_renamed_block(name: &str, extent: TestExtent) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let text = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?.render();
     let changes = [
@@ -263,10 +266,10 @@ fn check_renamed_block(name: &str, extent: TestExtent) -> Result<()> {
     for &(from, to, parallelism) in extent.pick(&changes[..1], &changes[..]) {
         let named = |name: &str| text.replace("\"etcd_member\" \"this\"", &format!("\"etcd_member\" \"{name}\""));
         let named = |name: &str| named(name).replace("etcd_member.this", &format!("etcd_member.{name}"));
-        scene.terraform.write_file("main.tf", &named(to))?;
-        let said = apply_with_parallelism(&scene.terraform, parallelism)?;
-        ensure!(said.contains("3 added") && said.contains("3 destroyed"), "{said}");
-        scene.terraform.assert_empty_plan()?;
+        fixture.terraform.write_file("main.tf", &named(to))?;
+        let output = apply_with_parallelism(&fixture.terraform, parallelism)?;
+        ensure!(output.contains("3 added") && output.contains("3 destroyed"), "{output}");
+        fixture.terraform.assert_empty_plan()?;
         let members = crate::harness::observe::member_list(&lab, "a1")?;
         ensure!(
             members.len() == 3 && members.iter().all(|one| !one.is_learner),
@@ -274,24 +277,24 @@ fn check_renamed_block(name: &str, extent: TestExtent) -> Result<()> {
         );
     }
     // Without a refresh, the first calls are the same as those of `terraform destroy`.
-    scene.terraform.write_file(
+    fixture.terraform.write_file(
         "main.tf",
         &text.replace("\"etcd_member\" \"this\"", "\"etcd_member\" \"third\""),
     )?;
-    scene
+    fixture
         .terraform
         .run(&[&APPLY_ARGUMENTS[..], &["-refresh=false", "-parallelism=1"]].concat())?
         .ok()?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     let written = writer.stop()?;
     eprintln!("{written}");
     written.assert_nothing_lost()?;
 
     // Without any block, the members go with their cluster. Terraform plans their deletes first.
     let (provider, _) = text.split_once("resource \"").context("no resource")?;
-    scene.terraform.write_file("main.tf", provider)?;
-    let said = apply_with_parallelism(&scene.terraform, 2)?;
-    ensure!(said.contains("7 destroyed"), "{said}");
+    fixture.terraform.write_file("main.tf", provider)?;
+    let output = apply_with_parallelism(&fixture.terraform, 2)?;
+    ensure!(output.contains("7 destroyed"), "{output}");
     for host in HOSTS {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
@@ -299,7 +302,7 @@ fn check_renamed_block(name: &str, extent: TestExtent) -> Result<()> {
     Ok(())
 }
 
-/// Applies with so many calls at the same time.
+/// Applies with this `-parallelism`, and returns the output.
 pub(crate) fn apply_with_parallelism(terraform: &Terraform<'_>, parallelism: u8) -> Result<String> {
     let parallelism = format!("-parallelism={parallelism}");
     let arguments = [&APPLY_ARGUMENTS[..], &[parallelism.as_str()]].concat();
@@ -312,8 +315,8 @@ fn create_before_destroy_keeps_access_control() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("deposed-auth"))
         .only_hosts(&HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
+    let terraform = &fixture.terraform;
     install_writer_certificate(&lab, terraform, &HOSTS)?;
     run_etcdctl(&lab, "a1", "put motd hello")?;
     let base = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?.render();
@@ -330,8 +333,8 @@ fn create_before_destroy_keeps_access_control() -> Result<()> {
     terraform.apply()?;
     assert_access_control_works(&lab, terraform, "a1", ETCD_VERSION)?;
     terraform.write_file("main.tf", &at(2))?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("etcd_auth.main (deposed object"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("etcd_auth.main (deposed object"), "{output}");
     assert_access_control_works(&lab, terraform, "a1", ETCD_VERSION)?;
     terraform.assert_empty_plan()?;
     eprintln!("replaced in one run");
@@ -348,8 +351,8 @@ fn create_before_destroy_keeps_access_control() -> Result<()> {
         if !arguments.is_empty() {
             apply.push(arguments);
         }
-        let said = terraform.run(&apply)?.ok()?;
-        ensure!(said.contains("deposed object"), "{said}");
+        let output = terraform.run(&apply)?.ok()?;
+        ensure!(output.contains("deposed object"), "{output}");
         assert_access_control_works(&lab, terraform, "a1", ETCD_VERSION)?;
         terraform.assert_empty_plan()?;
         eprintln!("killed in between; {arguments}");
@@ -362,7 +365,7 @@ fn create_before_destroy_keeps_access_control() -> Result<()> {
     ensure!(!users.contains("guest") && !users.contains("writer"), "{users}");
     let ours = run_etcdctl(&lab, "a1", "get --prefix terraform-provider-etcd/ --keys-only")?;
     ensure!(ours.trim().is_empty(), "{ours}");
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -371,8 +374,8 @@ fn create_before_destroy_keeps_the_new_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("deposed-snap"))
         .only_hosts(&["a1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let terraform = &fixture.terraform;
     let snapshot = "resource \"etcd_snapshot\" \"main\" {\n  cluster = etcd_cluster.main\n  path = \"${path.module}/main.db\"\n  on_destroy = \"delete\"\n  lifecycle { create_before_destroy = true }\n  depends_on = [etcd_member.this]\n}\n";
     let base = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
     terraform.write_file("main.tf", &(base.clone() + snapshot))?;

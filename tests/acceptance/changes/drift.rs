@@ -73,7 +73,8 @@ impl<'a> DriftedCluster<'a> {
         Ok(changes)
     }
 
-    /// Wants the plan to change these attributes of this one resource, and nothing else; returns what they are now.
+    /// Checks that the plan changes exactly `attributes` of the resource at `address`, and nothing else. Returns their
+    /// values before the change.
     fn assert_plan_changes_only(&self, address: &str, attributes: &[&str]) -> Result<BTreeMap<String, Value>> {
         let mut changes = self.planned_changes()?;
         let of_it = changes.remove(address).unwrap_or_default();
@@ -85,7 +86,7 @@ impl<'a> DriftedCluster<'a> {
         Ok(of_it.into_iter().map(|(name, (before, _))| (name, before)).collect())
     }
 
-    /// Applies, and wants all to be well.
+    /// Applies, and checks that the next plan is empty and that the members form one cluster.
     fn apply_and_assert_healthy(&self) -> Result<()> {
         self.terraform.apply()?;
         self.terraform.assert_empty_plan()?;
@@ -109,29 +110,29 @@ fn services_files_and_hosts_are_repaired() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("drift"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let toy = DriftedCluster::new(&lab)?;
-    let running = toy.member_processes()?;
+    let cluster = DriftedCluster::new(&lab)?;
+    let running = cluster.member_processes()?;
 
     // A plan and an apply without changes write nothing on any server. (/run and /var/log change with every login.)
     for host in THREE_HOSTS {
-        toy.run_on(host, "touch /run/marker; sleep 0.05; touch /run/marker")?;
+        cluster.run_on(host, "touch /run/marker; sleep 0.05; touch /run/marker")?;
     }
-    toy.terraform.assert_empty_plan()?;
+    cluster.terraform.assert_empty_plan()?;
     ensure!(
-        toy.terraform.apply()?.contains("No changes"),
+        cluster.terraform.apply()?.contains("No changes"),
         "an apply changes something"
     );
     for host in THREE_HOSTS {
         let script = "find / -xdev -newercm /run/marker -not -path /run -not -path '/var/lib/etcd/main/*' -not -path '/var/log/*' -not -path '/proc/*' -not -path '/sys/*'";
-        let written = toy.run_on(host, script)?;
+        let written = cluster.run_on(host, script)?;
         ensure!(written.is_empty(), "written on {host}:\n{written}");
     }
 
     // The service is disabled, and its guard and one key are deleted, while it runs.
-    toy.run_on("b1", "systemctl disable --quiet etcd-main; rm /etc/etcd/main/guard")?;
-    toy.run_on("b1", "rm /etc/etcd/main/pki/server.key")?;
-    // Without the key it takes part in the cluster, and answers no client.
-    let before = toy.assert_plan_changes_only(
+    cluster.run_on("b1", "systemctl disable --quiet etcd-main; rm /etc/etcd/main/guard")?;
+    cluster.run_on("b1", "rm /etc/etcd/main/pki/server.key")?;
+    // Without the key it takes part in the cluster, and responds to no client.
+    let before = cluster.assert_plan_changes_only(
         &member_address("b1"),
         &[
             "certificate_expiry",
@@ -152,40 +153,41 @@ fn services_files_and_hosts_are_repaired() -> Result<()> {
             }),
         "{drift}"
     );
-    toy.apply_and_assert_healthy()?;
-    toy.run_on(
+    cluster.apply_and_assert_healthy()?;
+    cluster.run_on(
         "b1",
         "systemctl is-enabled --quiet etcd-main && test -x /etc/etcd/main/guard",
     )?;
 
-    // The hosts block, where what puts it back is stopped: a changed address, a strange line; and no block at all on another server.
+    // The hosts block, where what puts it back is stopped: a changed address, a strange line; and no block at all on
+    // another server.
     let edit =
         |script: &str| format!("cp /etc/hosts /tmp/hosts && sed '{script}' /tmp/hosts >/etc/hosts && rm /tmp/hosts");
     for host in ["a1", "c1"] {
-        toy.run_on(host, "systemctl stop etcd-hosts@main.path etcd-hosts@main.service")?;
+        cluster.run_on(host, "systemctl stop etcd-hosts@main.path etcd-hosts@main.service")?;
     }
-    toy.run_on(
+    cluster.run_on(
         "a1",
         &edit(r"s/^203.0.113.21 b1/203.0.113.99 b1/; s/^# END etcd/10.9.9.9 stranger\n&/"),
     )?;
-    toy.run_on("c1", &edit("/^# BEGIN etcd/,/^# END etcd/d"))?;
-    let before = toy.assert_plan_changes_only("etcd_cluster.main", &["members"])?;
-    let seen = |server: &str| before["members"][server]["peers"].as_str().unwrap_or("none").to_owned();
+    cluster.run_on("c1", &edit("/^# BEGIN etcd/,/^# END etcd/d"))?;
+    let before = cluster.assert_plan_changes_only("etcd_cluster.main", &["members"])?;
+    let observed = |server: &str| before["members"][server]["peers"].as_str().unwrap_or("none").to_owned();
     ensure!(
-        seen("a1").contains("b1 203.0.113.99") && seen("a1").contains("stranger 10.9.9.9"),
+        observed("a1").contains("b1 203.0.113.99") && observed("a1").contains("stranger 10.9.9.9"),
         "{before:#?}"
     );
-    ensure!(seen("c1").is_empty(), "{before:#?}");
-    toy.apply_and_assert_healthy()?;
+    ensure!(observed("c1").is_empty(), "{before:#?}");
+    cluster.apply_and_assert_healthy()?;
     ensure!(
-        toy.member_processes()? == running,
+        cluster.member_processes()? == running,
         "a member was restarted: {:?}",
-        toy.member_processes()
+        cluster.member_processes()
     );
 
     // The service is stopped, and its certificate for peers is gone.
-    toy.run_on("c1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?;
-    let before = toy.assert_plan_changes_only(
+    cluster.run_on("c1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?;
+    let before = cluster.assert_plan_changes_only(
         &member_address("c1"),
         &[
             "certificate_expiry",
@@ -200,36 +202,37 @@ fn services_files_and_hosts_are_repaired() -> Result<()> {
         before["drift"] == serde_json::json!({"/etc/etcd/main/pki/peer.crt": "certificate-missing"}),
         "{before:#?}"
     );
-    toy.apply_and_assert_healthy()?;
+    cluster.apply_and_assert_healthy()?;
 
     // All are stopped, and come back one after the other.
     for host in THREE_HOSTS {
-        toy.run_on(host, "systemctl stop etcd-main")?;
+        cluster.run_on(host, "systemctl stop etcd-main")?;
     }
-    toy.terraform
+    cluster
+        .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
-    toy.apply_and_assert_healthy()?;
-    let founders = toy.terraform.attributes("etcd_cluster.main")?["founders"].clone();
+    cluster.apply_and_assert_healthy()?;
+    let founders = cluster.terraform.attributes("etcd_cluster.main")?["founders"].clone();
     ensure!(
         founders == serde_json::json!(THREE_HOSTS),
         "the founding set is {founders}"
     );
 
-    // In this lab too, which saves a founding.
-    check_repair_restarts_keep_quorum(&toy)
+    // In this lab too, which saves a bootstrap.
+    check_repair_restarts_keep_quorum(&cluster)
 }
 
-/// After a removal with etcdctl, the member's data is set aside, and it joins again.
+/// After a removal with etcdctl, the member's data is moved aside, and it joins again.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("drift-removed"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let toy = DriftedCluster::new(&lab)?;
+    let cluster = DriftedCluster::new(&lab)?;
     run_etcdctl(&lab, "a1", "put before removed")?;
-    let id = toy.terraform.attributes(&member_address("b1"))?["member_id"].clone();
+    let id = cluster.terraform.attributes(&member_address("b1"))?["member_id"].clone();
     let id = id.as_str().context("no member ID")?;
     // The plan then meets the others while they elect a new leader.
     move_leader_to(&lab, &THREE_HOSTS, "b1")?;
@@ -240,33 +243,33 @@ fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
     eventually("b1 ends by itself", || {
         Ok(!lab.exec("b1", "systemctl is-active --quiet etcd-main")?.success())
     })?;
-    let before = toy.assert_plan_changes_only(&member_address("b1"), &["drift", "member_id", "service"])?;
+    let before = cluster.assert_plan_changes_only(&member_address("b1"), &["drift", "member_id", "service"])?;
     ensure!(
         before["drift"]
             == serde_json::json!({"member list": "removed: the member is no longer in the cluster's member list"}),
         "{before:#?}"
     );
-    toy.apply_and_assert_healthy()?;
+    cluster.apply_and_assert_healthy()?;
     ensure!(
-        toy.terraform.attributes(&member_address("b1"))?["member_id"] != id,
+        cluster.terraform.attributes(&member_address("b1"))?["member_id"] != id,
         "it is the old member"
     );
-    toy.run_on("b1", "ls -d /var/lib/etcd/main.removed-*/member/wal")?;
+    cluster.run_on("b1", "ls -d /var/lib/etcd/main.removed-*/member/wal")?;
     let list = run_etcdctl(&lab, "b1", "member list")?;
     ensure!(list.lines().count() == 3 && !list.contains("true"), "{list}");
     Ok(())
 }
 
 /// The configuration and the unit were edited and are in force: the repair restarts the members one after the other.
-fn check_repair_restarts_keep_quorum(toy: &DriftedCluster<'_>) -> Result<()> {
-    let writer = Writer::start(toy.lab, &THREE_HOSTS)?;
+fn check_repair_restarts_keep_quorum(cluster: &DriftedCluster<'_>) -> Result<()> {
+    let writer = Writer::start(cluster.lab, &THREE_HOSTS)?;
     let edit = "sed -i 's/^heartbeat-interval: 100$/heartbeat-interval: 150/' /etc/etcd/main/etcd.yaml";
-    toy.run_on("a1", &format!("{edit}; systemctl restart etcd-main"))?;
-    eventually("a1 is back", || Ok(member_status(toy.lab, "a1").is_ok()))?;
-    toy.run_on("b1", "sed -i 's/^LimitNOFILE=.*/LimitNOFILE=1024/' /etc/systemd/system/etcd-main.service; systemctl daemon-reload; systemctl restart etcd-main")?;
-    eventually("b1 is back", || Ok(member_status(toy.lab, "b1").is_ok()))?;
+    cluster.run_on("a1", &format!("{edit}; systemctl restart etcd-main"))?;
+    eventually("a1 is back", || Ok(member_status(cluster.lab, "a1").is_ok()))?;
+    cluster.run_on("b1", "sed -i 's/^LimitNOFILE=.*/LimitNOFILE=1024/' /etc/systemd/system/etcd-main.service; systemctl daemon-reload; systemctl restart etcd-main")?;
+    eventually("b1 is back", || Ok(member_status(cluster.lab, "b1").is_ok()))?;
 
-    let mut changes = toy.planned_changes()?;
+    let mut changes = cluster.planned_changes()?;
     let a1 = changes.remove(&member_address("a1")).unwrap_or_default();
     let b1 = changes.remove(&member_address("b1")).unwrap_or_default();
     ensure!(changes.is_empty(), "{changes:#?}");
@@ -283,12 +286,12 @@ fn check_repair_restarts_keep_quorum(toy: &DriftedCluster<'_>) -> Result<()> {
         b1["drift"].0 == serde_json::json!({"/etc/systemd/system/etcd-main.service": "differs"}),
         "{b1:#?}"
     );
-    let c1 = toy.run_on("c1", "systemctl show -p MainPID etcd-main")?;
-    toy.apply_and_assert_healthy()?;
-    let limit = toy.run_on("b1", "grep 'Max open files' /proc/$(pgrep -xo etcd)/limits")?;
+    let c1 = cluster.run_on("c1", "systemctl show -p MainPID etcd-main")?;
+    cluster.apply_and_assert_healthy()?;
+    let limit = cluster.run_on("b1", "grep 'Max open files' /proc/$(pgrep -xo etcd)/limits")?;
     ensure!(!limit.contains(" 1024 "), "{limit}");
     ensure!(
-        c1 == toy.run_on("c1", "systemctl show -p MainPID etcd-main")?,
+        c1 == cluster.run_on("c1", "systemctl show -p MainPID etcd-main")?,
         "c1 was restarted too"
     );
     let written = writer.stop()?;

@@ -1,4 +1,5 @@
-//! One thing at two addresses of the state: an import gave it the second one, and the configuration no longer has the first one.
+//! One object has two addresses in the state: an import gave it the second one, and the configuration no longer has the
+//! first one.
 
 use anyhow::{Context as _, Result};
 use etcd_lab::LabSpec;
@@ -28,8 +29,8 @@ fn three_members_are_imported_at_another_address() -> Result<()> {
 fn check_import_at_second_address(name: &str, extent: TestExtent) -> Result<()> {
     let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, hosts)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, hosts)?;
+    let terraform = &fixture.terraform;
     install_writer_certificate(&lab, terraform, hosts)?;
     let mut text = Configuration::new(&lab, hosts, ETCD_VERSION)?.render() + ACCESS_CONTROL_HCL;
     terraform.write_file("main.tf", &text)?;
@@ -52,7 +53,7 @@ fn check_import_at_second_address(name: &str, extent: TestExtent) -> Result<()> 
             "cluster main",
         ),
     ];
-    for (kind, name, id, said) in cases {
+    for (kind, name, id, output) in cases {
         let (from, to) = (format!("{kind}.{name}"), format!("{kind}.other"));
         let block = format!("\"{kind}\" \"{name}\"");
         text = text
@@ -75,7 +76,7 @@ fn check_import_at_second_address(name: &str, extent: TestExtent) -> Result<()> 
         for configuration in configurations {
             terraform.write_file("main.tf", &configuration)?;
             let words = plan_error(terraform, &[]).context(configuration)?;
-            assert_contains_all(&words, &[&format!("The plan would delete {said}"), " moved { from"])
+            assert_contains_all(&words, &[&format!("The plan would delete {output}"), " moved { from"])
                 .context(from.clone())?;
         }
 
@@ -86,13 +87,10 @@ fn check_import_at_second_address(name: &str, extent: TestExtent) -> Result<()> 
         )?;
         terraform.apply().context(from)?;
         terraform.write_file("main.tf", &text)?;
-        scene.assert_healthy()?;
+        fixture.assert_healthy()?;
         assert_access_control_works(&lab, terraform, "a1", ETCD_VERSION)?;
     }
-    let authorities = &terraform.attributes("etcd_cluster.other")?["certificate_authorities"];
-    anyhow::ensure!(
-        authorities["peer"]["private_key"].is_string(),
-        "the keys of the CAs are lost"
-    );
+    let cas = &terraform.attributes("etcd_cluster.other")?["certificate_authorities"];
+    anyhow::ensure!(cas["peer"]["private_key"].is_string(), "the keys of the CAs are lost");
     terraform.destroy().map(drop)
 }

@@ -1,4 +1,5 @@
-//! Terraform replaces the instances under a cluster. An instance is a `terraform_data` whose replacement installs the lab's host again.
+//! Terraform replaces the instances under a cluster. An instance is a `terraform_data` whose replacement installs the
+//! lab's host again.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-/// Each create after the first one leaves a request, and waits until [`with_fake_cloud`] has served it.
+/// The resources that simulate cloud instances. Each create after the first one writes a request, and waits until
+/// [`with_fake_cloud`] has served it.
 const INSTANCES_HCL: &str = r#"
 resource "terraform_data" "instance" {
   for_each         = local.addresses
@@ -62,7 +64,7 @@ pub(crate) fn write_instances(lab: &Lab, terraform: &Terraform<'_>, image: &str,
     terraform.write_file("instances.tf", &(locals + &instances))
 }
 
-/// Runs `act`, and has `install` make each machine that Terraform asks for meanwhile.
+/// Runs `act`, and meanwhile calls `install` for each machine that Terraform requests.
 pub(crate) fn with_fake_cloud<T>(
     lab: &Lab,
     terraform: &Terraform<'_>,
@@ -106,17 +108,17 @@ fn bootstrap_on_instances<'a>(lab: &'a Lab, configuration: &Configuration) -> Re
     })
 }
 
-fn apply_with_fake_cloud(scene: &ClusterFixture<'_>, key: HostKey, arguments: &[&str]) -> Result<CommandResult> {
-    let install = |host: &str| reinstall(scene.lab, host, key);
-    with_fake_cloud(scene.lab, &scene.terraform, install, || {
-        scene.terraform.run_with_codes("apply", arguments)
+fn apply_with_fake_cloud(fixture: &ClusterFixture<'_>, key: HostKey, arguments: &[&str]) -> Result<CommandResult> {
+    let install = |host: &str| reinstall(fixture.lab, host, key);
+    with_fake_cloud(fixture.lab, &fixture.terraform, install, || {
+        fixture.terraform.run_with_codes("apply", arguments)
     })
 }
 
-fn assert_cluster_intact(scene: &ClusterFixture<'_>) -> Result<()> {
-    ensure!(assert_one_cluster(scene.lab, &THREE_HOSTS)? == scene.cluster_id);
-    ensure!(run_etcdctl(scene.lab, "b1", "get kept --print-value-only")?.trim() == "yes");
-    scene.assert_healthy()
+fn assert_cluster_intact(fixture: &ClusterFixture<'_>) -> Result<()> {
+    ensure!(assert_one_cluster(fixture.lab, &THREE_HOSTS)? == fixture.cluster_id);
+    ensure!(run_etcdctl(fixture.lab, "b1", "get kept --print-value-only")?.trim() == "yes");
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -125,17 +127,17 @@ fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
-    let scene = bootstrap_on_instances(&lab, &with_instance_addresses(&lab, protected))?;
-    let applied = apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("b1")])?.expect_success()?;
+    let fixture = bootstrap_on_instances(&lab, &with_instance_addresses(&lab, protected))?;
+    let applied = apply_with_fake_cloud(&fixture, HostKey::Kept, &[&replace_option("b1")])?.expect_success()?;
     ensure!(
         applied.warning_codes.iter().all(|code| code == "version-vulnerable"),
         "{applied}"
     );
-    assert_cluster_intact(&scene)?;
+    assert_cluster_intact(&fixture)?;
 
     // Unknown addresses are no evidence.
-    write_instances(&lab, &scene.terraform, "two", "")?;
-    let plan = scene.terraform.run_with_codes("plan", &[])?;
+    write_instances(&lab, &fixture.terraform, "two", "")?;
+    let plan = fixture.terraform.run_with_codes("plan", &[])?;
     plan.expect_warning("machines-may-be-replaced", &["terraform apply -replace="])
         .map(drop)
 }
@@ -147,8 +149,8 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let configuration = with_instance_addresses(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?);
-    let scene = bootstrap_on_instances(&lab, &configuration)?;
-    let terraform = &scene.terraform;
+    let fixture = bootstrap_on_instances(&lab, &configuration)?;
+    let terraform = &fixture.terraform;
     let apply_saved = |host: &str, then: &str| {
         terraform
             .run_with_codes("plan", &[&replace_option(host), "-out=saved"])?
@@ -163,7 +165,7 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
     };
     let boots = "systemd-run --quiet --timer-property=AccuracySec=1s --on-active=8 systemctl start ssh";
     apply_saved("a1", boots)?.expect_success()?;
-    assert_cluster_intact(&scene)?;
+    assert_cluster_intact(&fixture)?;
 
     let impatient = configuration.with_server("c1", "timeouts", "{ create = \"5s\" }");
     terraform.converge(&impatient.render())?;
@@ -174,7 +176,7 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
     let next = next.expect_warning("machines-are-new", &["terraform apply"])?;
     ensure!(next.warning_codes.contains("machines-may-be-replaced"), "{next}");
     terraform.apply()?;
-    assert_cluster_intact(&scene)
+    assert_cluster_intact(&fixture)
 }
 
 #[test]
@@ -187,36 +189,36 @@ fn other_ways_to_replace_a_machine_converge() -> Result<()> {
     let configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
         .with_server("b1", "private_address", instance_address("b1") + ".output")
         .with_server("a1", "depends_on", "[terraform_data.instance]");
-    let scene = bootstrap_on_instances(&lab, &configuration)?;
+    let fixture = bootstrap_on_instances(&lab, &configuration)?;
     let text = |configuration: &Configuration| {
         let block = "resource \"etcd_server\" \"a1\" {\n";
         let with_lifecycle = format!("{block}  lifecycle {{ {triggered} }}\n");
         configuration.render().replace(block, &with_lifecycle)
     };
-    scene.terraform.write_file("main.tf", &text(&configuration))?;
-    apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("a1")])?.expect_success()?;
-    assert_cluster_intact(&scene)?;
+    fixture.terraform.write_file("main.tf", &text(&configuration))?;
+    apply_with_fake_cloud(&fixture, HostKey::Kept, &[&replace_option("a1")])?.expect_success()?;
+    assert_cluster_intact(&fixture)?;
 
-    scene.terraform.checker.allow_degraded_on("machine-replaced");
+    fixture.terraform.checker.allow_degraded_on("machine-replaced");
     // A change of its own hides from the provider that the plan had unknown addresses.
     let changed = configuration.with_server("b1", "timeouts", "{ create = \"4m\" }");
-    scene.terraform.write_file("main.tf", &text(&changed))?;
-    apply_with_fake_cloud(&scene, HostKey::Kept, &[&replace_option("b1")])?
+    fixture.terraform.write_file("main.tf", &text(&changed))?;
+    apply_with_fake_cloud(&fixture, HostKey::Kept, &[&replace_option("b1")])?
         .expect_warning("machine-replaced", &["terraform apply"])?;
-    scene.terraform.apply()?;
-    assert_cluster_intact(&scene)?;
+    fixture.terraform.apply()?;
+    assert_cluster_intact(&fixture)?;
 
-    apply_with_fake_cloud(&scene, HostKey::New, &[&replace_option("b1")])?
+    apply_with_fake_cloud(&fixture, HostKey::New, &[&replace_option("b1")])?
         .expect_refusal("host-key-changed", &["terraform apply -replace="])?;
     lab.trust_host_key("b1")?;
-    scene
+    fixture
         .terraform
         .run_with_codes("apply", &["-replace=etcd_server.b1"])?
         .expect_success()?;
-    assert_cluster_intact(&scene)
+    assert_cluster_intact(&fixture)
 }
 
-/// The guide's recipe, with new host keys.
+/// Follows the guide's recipe for a new image, with new host keys.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
@@ -227,9 +229,9 @@ fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
         .with_ssh("host_key_checking", hcl_string("accept_new"))
         .with_ssh("known_hosts_file", hcl_string("/dev/null"))
         .with_cluster("deletion_protection", "true");
-    let mut scene = bootstrap_on_instances(&lab, &without_ids)?;
+    let mut fixture = bootstrap_on_instances(&lab, &without_ids)?;
     let before = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
-    scene
+    fixture
         .terraform
         .converge(&with_instance_ids(&lab, without_ids).render())?;
     ensure!(
@@ -237,22 +239,24 @@ fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
         "members were restarted"
     );
 
-    write_instances(&lab, &scene.terraform, "two", "")?;
-    let refusal = scene.terraform.run_with_codes("plan", &[])?;
+    write_instances(&lab, &fixture.terraform, "two", "")?;
+    let refusal = fixture.terraform.run_with_codes("plan", &[])?;
     refusal.expect_refusal("machines-protected", &["terraform apply -replace="])?;
 
     let ignored = "lifecycle { ignore_changes = [triggers_replace] }";
-    write_instances(&lab, &scene.terraform, "two", ignored)?;
-    scene.terraform.assert_empty_plan()?;
+    write_instances(&lab, &fixture.terraform, "two", ignored)?;
+    fixture.terraform.assert_empty_plan()?;
     let recipe = PageSection::of_page("docs/guides/scaling-and-replacement.md", "A new image on all servers")?
         .next_block("shell")?;
     let recipe = recipe.replace("aws_instance.etcd", "terraform_data.instance");
-    scene.terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve");
+    fixture.terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve");
     // The recipe edits the known_hosts of its home.
-    let home = scene.terraform.work_dir().display().to_string();
-    scene.terraform.set_environment("HOME", &home);
+    let home = fixture.terraform.work_dir().display().to_string();
+    fixture.terraform.set_environment("HOME", &home);
     let install = |host: &str| reinstall(&lab, host, HostKey::New);
-    let said = with_fake_cloud(&lab, &scene.terraform, install, || scene.terraform.run_shell(&recipe))?;
-    ensure!(said.stdout.matches("Apply complete").count() == 3, "{said:?}");
-    assert_cluster_intact(&scene)
+    let output = with_fake_cloud(&lab, &fixture.terraform, install, || {
+        fixture.terraform.run_shell(&recipe)
+    })?;
+    ensure!(output.stdout.matches("Apply complete").count() == 3, "{output:?}");
+    assert_cluster_intact(&fixture)
 }

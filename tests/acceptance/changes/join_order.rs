@@ -28,21 +28,21 @@ fn a_cluster_leaves_its_first_network() -> Result<()> {
     let public = lab.public_address("a1")?.context("no public address")?;
     let ssh = format!(r#"{{ host = "{public}" }}"#);
     let alone = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_server("a1", "ssh", &ssh);
-    let mut scene =
+    let mut fixture =
         ClusterFixture::bootstrap_with_config(&lab, &["a1"], &alone.without_server_argument("a1", "public_address"))?;
     run_etcdctl(&lab, "a1", "put kept before")?;
 
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_server("a1", "ssh", &ssh);
-    scene.terraform.write_file("main.tf", &three.render())?;
-    let early = scene
+    fixture.terraform.write_file("main.tf", &three.render())?;
+    let early = fixture
         .terraform
         .run_with_codes("apply", &[r#"-target=etcd_member.this["b1"]"#])?;
     early.expect_refusal("member-join-before-restart", &["without `-target`"])?;
     ensure!(member_list(&lab, "a1")?.len() == 1, "a member was added");
 
-    scene.terraform.apply()?;
-    scene.member_hosts = THREE_HOSTS.to_vec();
-    scene.assert_healthy()?;
+    fixture.terraform.apply()?;
+    fixture.member_hosts = THREE_HOSTS.to_vec();
+    fixture.assert_healthy()?;
     assert_has_test_key(&lab, "c1")
 }
 
@@ -52,8 +52,8 @@ fn a_dead_server_is_swapped_after_half_an_upgrade() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("half-upgrade"))
         .only_hosts(&["a1", "b1", "b2", "c1"])
         .start()?;
-    let mut scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.6.16")?;
-    let terraform = &scene.terraform;
+    let mut fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.6.16")?;
+    let terraform = &fixture.terraform;
     run_etcdctl(&lab, "a1", "put kept before")?;
     terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, "3.7.3")?.render())?;
     terraform
@@ -61,17 +61,17 @@ fn a_dead_server_is_swapped_after_half_an_upgrade() -> Result<()> {
         .expect_success()?;
     lab.power_off("c1")?;
 
-    scene.member_hosts = vec!["a1", "b1", "b2"];
+    fixture.member_hosts = vec!["a1", "b1", "b2"];
     terraform.write_file(
         "main.tf",
-        &Configuration::new(&lab, &scene.member_hosts, "3.6.16")?.render(),
+        &Configuration::new(&lab, &fixture.member_hosts, "3.6.16")?.render(),
     )?;
     terraform.run_with_codes("plan", &[])?.expect_success()?;
     terraform.write_file(
         "main.tf",
-        &Configuration::new(&lab, &scene.member_hosts, "3.7.3")?.render(),
+        &Configuration::new(&lab, &fixture.member_hosts, "3.7.3")?.render(),
     )?;
     terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     assert_has_test_key(&lab, "b2")
 }

@@ -35,7 +35,8 @@ fn member_identities(lab: &Lab) -> Result<Vec<(String, u64)>> {
         .collect()
 }
 
-/// Applies what the configuration says now, while a client writes, and looks at it from all sides.
+/// Applies the current configuration while a client writes. Checks that the hosts dial each other as `views` specifies,
+/// that the members are those of `before`, and that no write is lost.
 fn apply_and_check_views(
     lab: &Lab,
     terraform: &Terraform,
@@ -61,7 +62,7 @@ fn apply_and_check_views(
         );
         let text = lab.read_file(host, "/etc/hosts")?;
         let (_, configuration) = etcd_configuration(lab, host)?;
-        let said = configuration["initial-cluster"].as_str().unwrap_or_default().to_owned();
+        let output = configuration["initial-cluster"].as_str().unwrap_or_default().to_owned();
         for (other, address) in others.iter().zip(view) {
             let address = Ipv4Addr::from(address);
             ensure!(
@@ -69,8 +70,8 @@ fn apply_and_check_views(
                 "{what}: {host} has\n{text}"
             );
             ensure!(
-                said.contains(&format!("{other}=https://{address}:2380")),
-                "{what}: {host} has {said}"
+                output.contains(&format!("{other}=https://{address}:2380")),
+                "{what}: {host} has {output}"
             );
         }
     }
@@ -86,7 +87,7 @@ fn apply_and_check_views(
     Ok(())
 }
 
-/// Whether the member on `host` shows a certificate for its `address` to clients.
+/// Checks that a client on the host `from` accepts the certificate of the member at `address`.
 fn assert_certificate_covers(lab: &Lab, from: &str, address: &str) -> Result<()> {
     run_etcdctl(
         lab,
@@ -133,7 +134,7 @@ fn check_address_changes(name: &str, extent: TestExtent) -> Result<()> {
         return Ok(());
     }
 
-    // The private address of a2; one thing at a time.
+    // The private address of a2; one change at a time.
     movers.set_private_address("a2", [10, 0, 0, 22].into())?;
     let configuration = configuration.with_server("a2", "private_address", hcl_string("10.0.0.22"));
     terraform.write_file("main.tf", &configuration.render())?;
@@ -145,7 +146,8 @@ fn check_address_changes(name: &str, extent: TestExtent) -> Result<()> {
     apply_and_check_views(&lab, &terraform, &before, "a private address", "-parallelism=1", views)?;
     assert_certificate_covers(&lab, "a1", "10.0.0.22")?;
 
-    // a2 counts as one of another network: it and a1 dial each other by public address, though the private ones still work.
+    // a2 counts as one of another network: it and a1 dial each other by public address, though the private ones still
+    // work.
     let configuration = configuration.with_server("a2", "network", hcl_string("D"));
     terraform.write_file("main.tf", &configuration.render())?;
     let views = [

@@ -1,5 +1,5 @@
-//! Names and machines in the map of servers: names that change machines, machines that change names, and servers that leave the map while
-//! their members have a vote.
+//! Names and machines in the map of servers: names that change machines, machines that change names, and servers that
+//! leave the map while their members have a vote.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,9 @@ const THREE_HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 /// The hosts file, the member's files and its process, on each host.
 fn host_files_and_processes(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
-    let look =
+    let probe =
         "cat /etc/hosts; cd /etc/etcd && find . -type f | sort | xargs sha256sum; systemctl show -p MainPID etcd-main";
-    hosts.iter().map(|host| lab.exec(host, look)?.ok()).collect()
+    hosts.iter().map(|host| lab.exec(host, probe)?.ok()).collect()
 }
 
 fn voter_names(lab: &Lab, host: &str) -> Result<Vec<String>> {
@@ -35,7 +35,7 @@ fn voter_names(lab: &Lab, host: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// The configuration with a map that was written by hand in the place of the servers.
+/// Renders the configuration with a literal map in place of the references to `etcd_server` resources.
 fn with_literal_server_map(configuration: &Configuration) -> String {
     let text = configuration.render();
     let (before, rest) = text.split_once("  servers = {").expect("a map of servers");
@@ -50,7 +50,8 @@ fn with_literal_server_map(configuration: &Configuration) -> String {
     format!("{before}  servers = {{\n{}  }}\n{after}", servers.collect::<String>())
 }
 
-/// The configuration in which each of the first names has the arguments that the second one had.
+/// Returns the configuration in which the first server of each pair has the values that the second one had for
+/// `arguments`.
 fn with_arguments_from_others(
     configuration: &Configuration,
     pairs: &[(&str, &str)],
@@ -75,34 +76,34 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
     let before = host_files_and_processes(&lab, &THREE_HOSTS)?;
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
     let everything = ["network", "private_address", "public_address"];
     let refused = |what: &str, text: String, words: &[&str]| -> Result<()> {
-        scene.terraform.write_file("main.tf", &text)?;
-        let said = scene
+        fixture.terraform.write_file("main.tf", &text)?;
+        let output = fixture
             .terraform
             .apply_expecting_failure()
             .with_context(|| what.to_owned())?;
-        eprintln!("{what}: {said}");
+        eprintln!("{what}: {output}");
         for word in words {
-            ensure!(said.contains(word), "{what}: no {word} in {said}");
+            ensure!(output.contains(word), "{what}: no {word} in {output}");
         }
         ensure!(
-            said.contains("This step changed nothing on any server."),
-            "{what}: {said}"
+            output.contains("This step changed nothing on any server."),
+            "{what}: {output}"
         );
         ensure!(
             host_files_and_processes(&lab, &THREE_HOSTS)? == before,
             "{what}: something was changed"
         );
         // It fails again: the refused change is not in the state.
-        let said = scene
+        let output = fixture
             .terraform
             .apply_expecting_failure()
             .with_context(|| format!("{what}, again"))?;
-        ensure!(said.contains(words[0]), "{what}, again: {said}");
+        ensure!(output.contains(words[0]), "{what}, again: {output}");
         ensure!(
             host_files_and_processes(&lab, &THREE_HOSTS)? == before,
             "{what}: something was changed the second time"
@@ -134,7 +135,7 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
     ];
     refused("private addresses swapped", with_literal_server_map(&private), &words)?;
 
-    // The same with public addresses, which are the routers', and a way in of its own for each.
+    // The same with public addresses, which are the routers', and separate SSH settings for each.
     let mut public = with_arguments_from_others(&good, &[("a1", "a2"), ("a2", "a1")], &["public_address"]);
     for host in ["a1", "a2"] {
         let way = format!("{{ host = {} }}", good.servers[host]["public_address"]);
@@ -146,7 +147,7 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
     ];
     refused("public addresses swapped", public.render(), &words)?;
 
-    // The way in was copied from another server.
+    // The SSH settings were copied from another server.
     let copied = good
         .clone()
         .with_server("a2", "ssh", format!("{{ host = {} }}", hcl_string("203.0.113.11")));
@@ -157,14 +158,16 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
     ];
     refused("a way in that was copied", with_literal_server_map(&copied), &words)?;
 
-    // Each machine by the name of its member again, as was said.
-    scene.terraform.write_file("main.tf", &with_literal_server_map(&good))?;
-    scene.terraform.apply()?;
-    scene.assert_healthy()?;
-    scene.terraform.write_file("main.tf", &good.render())?;
-    scene.terraform.apply()?;
+    // Each machine by the name of its member again, as the error advised.
+    fixture
+        .terraform
+        .write_file("main.tf", &with_literal_server_map(&good))?;
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()?;
+    fixture.terraform.write_file("main.tf", &good.render())?;
+    fixture.terraform.apply()?;
     writer.stop()?.assert_nothing_lost()?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn servers_are_renamed_with_parallelism_1_and_never_all_at_once() -> Result<()> 
 fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS).start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
     let renamed = |from: &Configuration, old: &str, new: &str| {
         let mut to = from.clone();
         let mut arguments = to.servers.remove(old).unwrap_or_default();
@@ -191,8 +194,8 @@ fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
     };
     let writer = Writer::start(&lab, &["a1", "a2"])?;
     let second = renamed(&good, "b1", "z1");
-    scene.terraform.write_file("main.tf", &second.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &second.render())?;
+    fixture.terraform.apply()?;
     let names = |all: [&str; 3]| all.map(str::to_owned).to_vec();
     for host in THREE_HOSTS {
         ensure!(
@@ -204,10 +207,10 @@ fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
         ensure!(block == names(["a1", "a2", "z1"]), "{host} has {block:?}");
     }
     ensure!(
-        assert_one_cluster(&lab, &THREE_HOSTS)? == scene.cluster_id,
+        assert_one_cluster(&lab, &THREE_HOSTS)? == fixture.cluster_id,
         "it is another cluster"
     );
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.assert_empty_plan()?;
     writer.stop()?.assert_nothing_lost()?;
     if extent == TestExtent::Core {
         return Ok(());
@@ -215,8 +218,8 @@ fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
 
     // One call after the other, and the first by name.
     let third = renamed(&second, "a1", "y1");
-    scene.terraform.write_file("main.tf", &third.render())?;
-    scene
+    fixture.terraform.write_file("main.tf", &third.render())?;
+    fixture
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
@@ -225,14 +228,14 @@ fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
         "{:?}",
         member_list(&lab, "a2")?
     );
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.assert_empty_plan()?;
 
     // All names at once: no member would be left to hand the data over.
     let all = renamed(&renamed(&renamed(&third, "a2", "a9"), "y1", "y9"), "z1", "z9");
     let before = host_files_and_processes(&lab, &THREE_HOSTS)?;
-    scene.terraform.write_file("main.tf", &all.render())?;
-    let said = scene.terraform.apply_expecting_failure()?;
-    ensure!(said.contains("Rename one server in each apply"), "{said}");
+    fixture.terraform.write_file("main.tf", &all.render())?;
+    let output = fixture.terraform.apply_expecting_failure()?;
+    ensure!(output.contains("Rename one server in each apply"), "{output}");
     ensure!(
         host_files_and_processes(&lab, &THREE_HOSTS)? == before,
         "something was changed"
@@ -240,7 +243,8 @@ fn check_server_rename(name: &str, extent: TestExtent) -> Result<()> {
     Ok(())
 }
 
-/// Servers by count, or by name with the moves that lead there.
+/// Renders a configuration whose servers use `count`, or, with `names`, use these names and have the `moved` blocks
+/// from their indexes.
 fn config_with_counted_servers(lab: &Lab, machines: &[&str], names: Option<&[&str]>) -> Result<String> {
     let good = Configuration::new(lab, &[], ETCD_VERSION)?;
     let text = good.render();
@@ -284,22 +288,22 @@ fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
     let writer = Writer::start(&lab, &THREE_HOSTS[1..])?;
     terraform.write_file("main.tf", &config_with_counted_servers(&lab, &THREE_HOSTS[1..], None)?)?;
     for _ in 0..2 {
-        let said = terraform.apply_expecting_failure()?;
-        eprintln!("the first of a count: {said}");
+        let output = terraform.apply_expecting_failure()?;
+        eprintln!("the first of a count: {output}");
         for words in [
             "leads to the machine that holds the member s1",
             "leads to the machine that holds the member s2",
             "s1: private_address = \"10.0.0.12\", public_address = \"203.0.113.12\"",
             "moved block",
         ] {
-            ensure!(said.contains(words), "no {words} in {said}");
+            ensure!(output.contains(words), "no {words} in {output}");
         }
         ensure!(
             host_files_and_processes(&lab, &THREE_HOSTS)? == before,
             "something was changed"
         );
     }
-    // As it says: names that stay with their machines, and a moved block for each resource that stays.
+    // As the refusal advises: names that stay with their machines, and a moved block for each resource that stays.
     let mut text = config_with_counted_servers(&lab, &THREE_HOSTS[1..], Some(&["s1", "s2"]))?;
     for number in 1..3 {
         for block in ["etcd_server", "etcd_member"] {
@@ -334,8 +338,8 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
         .start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
     let two = Configuration::new(&lab, &THREE_HOSTS[..2], ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
+    let terraform = &fixture.terraform;
     let servers = || -> Result<BTreeMap<String, serde_json::Value>> {
         let servers = terraform.attributes("etcd_cluster.main")?["servers"].take();
         Ok(serde_json::from_value(servers)?)
@@ -343,14 +347,14 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     let refused = |what: &str, hosts: &[&str]| -> Result<String> {
         let before = host_files_and_processes(&lab, hosts)?;
         terraform.write_file("main.tf", &two.render())?;
-        let mut said = String::new();
+        let mut output = String::new();
         for attempt in 1..=3 {
-            said = terraform
+            output = terraform
                 .apply_expecting_failure()
                 .with_context(|| format!("{what}, attempt {attempt}"))?;
             ensure!(
-                said.contains("The member of server b1 has not left the cluster"),
-                "{what}: {said}"
+                output.contains("The member of server b1 has not left the cluster"),
+                "{what}: {output}"
             );
             ensure!(
                 host_files_and_processes(&lab, hosts)? == before,
@@ -358,8 +362,8 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
             );
             ensure!(servers()?.contains_key("b1"), "{what}: the state lost b1");
         }
-        eprintln!("{what}: {said}");
-        Ok(said)
+        eprintln!("{what}: {output}");
+        Ok(output)
     };
     let forget = || {
         terraform
@@ -374,7 +378,7 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     // The first way: back into the configuration, and out of it.
     terraform.write_file("main.tf", &good.render())?;
     terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     terraform.write_file("main.tf", &two.render())?;
     terraform.apply()?;
     ensure!(
@@ -395,19 +399,19 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     terraform.apply()?;
     forget()?;
     lab.power_off("b1")?;
-    let said = refused("its machine is off", &THREE_HOSTS[..2])?;
+    let output = refused("its machine is off", &THREE_HOSTS[..2])?;
     lab.power_on("b1")?;
     eventually("b1 is back", || {
         Ok(lab.exec("b1", "systemctl is-active etcd-main")?.success())
     })?;
     let said_on = refused("its machine is back", &THREE_HOSTS)?;
-    let command = |said: &str| -> Result<String> {
-        let (_, rest) = said.split_once("Run as root on a1:").context("no command")?;
+    let command = |output: &str| -> Result<String> {
+        let (_, rest) = output.split_once("Run as root on a1:").context("no command")?;
         let (command, _) = rest.split_once("Then apply again").context("no end of the command")?;
         Ok(command.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    ensure!(command(&said)? == command(&said_on)?, "{said} {said_on}");
-    lab.exec("a1", &command(&said)?)?.ok()?;
+    ensure!(command(&output)? == command(&said_on)?, "{output} {said_on}");
+    lab.exec("a1", &command(&output)?)?.ok()?;
     terraform.apply()?;
     ensure!(
         voter_names(&lab, "a1")? == ["a1", "a2"],
@@ -427,8 +431,8 @@ fn a_view_that_could_not_be_written_stays_in_the_plan() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
+    let terraform = &fixture.terraform;
     // From now on a1 and a2 dial each other by public address, and a1's file can't be written.
     lab.exec(
         "a1",
@@ -436,8 +440,8 @@ fn a_view_that_could_not_be_written_stays_in_the_plan() -> Result<()> {
     )?
     .ok()?;
     terraform.write_file("main.tf", &good.with_server("a2", "network", hcl_string("D")).render())?;
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("Server a1 is not ready"), "{said}");
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("Server a1 is not ready"), "{output}");
     let view = |host: &str, of: &str| -> Result<serde_json::Value> {
         let members = terraform.attributes("etcd_cluster.main")?["members"].take();
         let peers = members[host]["peers"].as_str().unwrap_or_default().to_owned();
@@ -478,13 +482,13 @@ fn a_view_that_could_not_be_written_stays_in_the_plan() -> Result<()> {
         "a1 has its former view"
     );
     ensure!(
-        assert_one_cluster(&lab, &THREE_HOSTS)? == scene.cluster_id,
+        assert_one_cluster(&lab, &THREE_HOSTS)? == fixture.cluster_id,
         "it is another cluster"
     );
     terraform.assert_empty_plan()
 }
 
-/// The text in which members are counted, and the number is a place in a list of servers.
+/// Rewrites the configuration `text` so that the members use `count`, with the index into the list `hosts`.
 pub(crate) fn with_counted_members(text: &str, hosts: &[&str]) -> Result<String> {
     let (before, rest) = text.split_once("for_each = toset([").context("no members")?;
     let (_, after) = rest.split_once("])").context("no end of the list")?;
@@ -514,8 +518,8 @@ fn the_advice_on_removing_the_first_counted_member_works() -> Result<()> {
     let before = host_files_and_processes(&lab, &THREE_HOSTS)?;
     let writer = Writer::start(&lab, &THREE_HOSTS[1..])?;
     terraform.write_file("main.tf", &with_counted_members(&text, &THREE_HOSTS[1..])?)?;
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("Code: member-server-changed"), "{said}");
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("Code: member-server-changed"), "{output}");
     ensure!(
         host_files_and_processes(&lab, &THREE_HOSTS)? == before,
         "something was changed"

@@ -32,13 +32,13 @@ impl Checkout {
 fn assert_older_state_refused(terraform: &Terraform<'_>, older: &Checkout, code: &str) -> Result<()> {
     let newer = Checkout::save(terraform)?;
     older.restore(terraform)?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal(code, &["import"])?;
     let harmful = ["systemctl stop", "mv /var/lib"];
     ensure!(
-        !harmful.iter().any(|command| said.flat_text().contains(command)),
-        "{said}"
+        !harmful.iter().any(|command| output.flat_text().contains(command)),
+        "{output}"
     );
     newer.restore(terraform)?;
     terraform.assert_empty_plan()
@@ -48,8 +48,8 @@ fn assert_older_state_refused(terraform: &Terraform<'_>, older: &Checkout, code:
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-ca")).only_hosts(&["a1"]).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let (terraform, older) = (&fixture.terraform, Checkout::save(&fixture.terraform)?);
     let rotated = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("tls", r#"{ ca_rotation = "1" }"#);
     terraform.write_file("main.tf", &rotated.render())?;
     (0..3).try_for_each(|_| terraform.apply().map(drop))?;
@@ -75,8 +75,8 @@ fn a_recovery_raises_the_revision_and_outdates_the_state() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-token"))
         .only_hosts(&["a1", "b1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1", "b1"])?;
-    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1", "b1"])?;
+    let (terraform, older) = (&fixture.terraform, Checkout::save(&fixture.terraform)?);
     lab.power_off("b1")?;
     let alone = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
     terraform.converge(&alone.render())?;
@@ -92,8 +92,8 @@ fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()
     let lab = LabSpec::standard(&lab_prefix("older-growth"))
         .only_hosts(&all)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &all[..2])?;
-    let (terraform, older) = (&scene.terraform, Checkout::save(&scene.terraform)?);
+    let fixture = ClusterFixture::bootstrap(&lab, &all[..2])?;
+    let (terraform, older) = (&fixture.terraform, Checkout::save(&fixture.terraform)?);
     terraform.write_file("main.tf", &Configuration::new(&lab, &all, ETCD_VERSION)?.render())?;
     terraform.apply()?;
     let newer = Checkout::save(terraform)?;

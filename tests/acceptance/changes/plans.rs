@@ -15,7 +15,7 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// The other resources that take the cluster's object.
+/// The resources other than members that have a `cluster` argument.
 const OTHER_RESOURCES_HCL: &str = r#"
 resource "etcd_role" "reader" {
   cluster     = etcd_cluster.main
@@ -51,7 +51,7 @@ fn rewrite_state_instances(
     Ok(fs::write(file, serde_json::to_vec(&state)?)?)
 }
 
-/// The state as the provider wrote it before it kept the cluster in private state.
+/// Rewrites a resource instance as an earlier provider wrote it, which did not keep the cluster in private state.
 fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
     let private = STANDARD.decode(instance["private"].as_str().unwrap_or_default())?;
     let private = String::from_utf8(private)?;
@@ -71,7 +71,7 @@ fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
     Ok(())
 }
 
-/// The lines of a plan that say something new about each member.
+/// For each member in a plan, the lines that show a change.
 fn changed_lines_per_member(plan: &str) -> Vec<Vec<&str>> {
     let blocks = plan.split("\n  # ").filter(|block| block.starts_with("etcd_member."));
     let is_news = |line: &&str| {
@@ -137,7 +137,8 @@ fn check_hidden_values_survive(name: &str, version: &str, hosts: &[&str]) -> Res
     // The previous version's state is carried over, whichever command runs first.
     assert_empty_plan(&terraform, &[])?;
     if former.is_none() {
-        // A state that never had the new attribute, which is sensitive, gets an update without a change here: Terraform notes that.
+        // A state that never had the new attribute, which is sensitive, gets an update without a change here: Terraform
+        // notes that.
         assert_empty_plan(&terraform, &["-refresh=false"])?;
     }
     terraform.run(&["apply", "-auto-approve", "-refresh=false"])?.ok()?;
@@ -178,7 +179,8 @@ fn check_hidden_values_survive(name: &str, version: &str, hosts: &[&str]) -> Res
     ensure!(plan.contains("~ cluster_revision"), "{plan}");
     ensure!(!plan.contains("certificate_expiry"), "nothing is issued: {plan}");
 
-    // The same version, written otherwise, is no change; the next minor version is one that can't be undone, and one warning says so.
+    // The same version, written otherwise, is no change; the next minor version is one that can't be undone, and one
+    // warning says so.
     let same = other.clone().with_member("version", hcl_string("v3.6.16"));
     terraform.write_file("main.tf", &text(&same))?;
     assert_empty_plan(&terraform, &[])?;

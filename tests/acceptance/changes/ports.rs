@@ -1,4 +1,5 @@
-//! Ports change under a running cluster: one member at a time, with the member list, and with what is in the way seen before.
+//! Ports change under a running cluster: one member at a time, together with the member list, and after a check that
+//! the new ports are usable.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +17,9 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
-/// Waits until the member list has these ports for peers, and all dial all there.
+/// Waits until the member list has these peer ports, and every member has connected to the others at them.
 fn wait_for_peer_ports(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {
-    let wanted: BTreeMap<String, Vec<String>> = ports
+    let desired: BTreeMap<String, Vec<String>> = ports
         .iter()
         .map(|(host, port)| {
             let url = format!("https://{host}.main.etcd.internal:{port}");
@@ -28,7 +29,7 @@ fn wait_for_peer_ports(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {
     for host in HOSTS {
         let list = member_list(lab, host)?;
         let list: BTreeMap<String, Vec<String>> = list.into_iter().map(|one| (one.name, one.peer_urls)).collect();
-        ensure!(list == wanted, "{host} lists {list:?} and not {wanted:?}");
+        ensure!(list == desired, "{host} lists {list:?} and not {desired:?}");
     }
     for host in HOSTS {
         for (other, port) in ports.iter().filter(|(other, _)| **other != host) {
@@ -67,7 +68,7 @@ fn check_port_changes(name: &str, extent: TestExtent) -> Result<()> {
     wait_for_peer_ports(&lab, &ports)?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
-    // A firewall lets nothing through to the new port: it is said before anything is changed.
+    // A firewall lets nothing through to the new port: it is reported before anything is changed.
     let before = (member_processes(&lab)?, run_etcdctl(&lab, "a1", "member list")?);
     configuration = configuration.with_server("b1", "peer_port", "2390");
     terraform.write_file("main.tf", &configuration.render())?;
@@ -176,15 +177,16 @@ fn ports_change_while_all_members_are_stopped() -> Result<()> {
     Ok(())
 }
 
-/// The peer URLs of the founders make the ID of a cluster: one that starts later with another port would found a second one.
+/// The peer URLs of the initial members determine the cluster ID. An initial member that starts later with another port
+/// would bootstrap a second cluster.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("port-late")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let founded = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
-    let moved = founded.clone().with_server("b1", "peer_port", "2390");
-    terraform.write_config_and_init(&founded.render())?;
+    let bootstrapped = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?;
+    let moved = bootstrapped.clone().with_server("b1", "peer_port", "2390");
+    terraform.write_config_and_init(&bootstrapped.render())?;
     let create = |host: &str| {
         let target = format!("-target=etcd_member.this[\"{host}\"]");
         let apply = ["apply", "-auto-approve", "-input=false", "-no-color", target.as_str()];
@@ -196,7 +198,7 @@ fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
     let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains("1 of 3 initial members have started"), "{refused}");
     // As the error says.
-    terraform.write_file("main.tf", &founded.render())?;
+    terraform.write_file("main.tf", &bootstrapped.render())?;
     create("a2")?;
     let cluster = assert_one_cluster(&lab, &["a1", "a2"])?;
     terraform.write_file("main.tf", &moved.render())?;

@@ -15,20 +15,20 @@ use crate::lab_prefix;
 
 const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 
-/// Applies a configuration while a client writes; every member is restarted, `leader` as the last one.
-fn assert_rolling_restart(scene: &mut ClusterFixture<'_>, what: &str, configuration: &Configuration) -> Result<()> {
-    let led = leader_host(scene.lab, &scene.member_hosts)?;
-    let before = member_start_times(scene.lab, &scene.member_hosts)?;
-    let writer = Writer::start(scene.lab, &scene.member_hosts)?;
-    scene.terraform.write_file("main.tf", &configuration.render())?;
+/// Applies a configuration while a client writes, and checks that every member is restarted, the leader last.
+fn assert_rolling_restart(fixture: &mut ClusterFixture<'_>, what: &str, configuration: &Configuration) -> Result<()> {
+    let led = leader_host(fixture.lab, &fixture.member_hosts)?;
+    let before = member_start_times(fixture.lab, &fixture.member_hosts)?;
+    let writer = Writer::start(fixture.lab, &fixture.member_hosts)?;
+    fixture.terraform.write_file("main.tf", &configuration.render())?;
     let begun = Instant::now();
-    scene.terraform.apply().with_context(|| what.to_owned())?;
+    fixture.terraform.apply().with_context(|| what.to_owned())?;
     let took = begun.elapsed();
-    scene.assert_healthy().with_context(|| what.to_owned())?;
+    fixture.assert_healthy().with_context(|| what.to_owned())?;
     let written = writer.stop()?;
     eprintln!("{what}: applied in {took:.1?}; {written}");
     written.assert_nothing_lost().with_context(|| what.to_owned())?;
-    let after = member_start_times(scene.lab, &scene.member_hosts)?;
+    let after = member_start_times(fixture.lab, &fixture.member_hosts)?;
     for (host, time) in &after {
         ensure!(before[host] != *time, "{what}: the member on {host} was not restarted");
     }
@@ -59,15 +59,15 @@ fn an_option_changes_at_a_distance() -> Result<()> {
     check_option_change("roll-far", 50.0)
 }
 
-fn check_option_change(name: &str, one_way: f64) -> Result<()> {
+fn check_option_change(name: &str, one_way_ms: f64) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).start()?;
-    lab.set_all_link_delays(Delay::ms(one_way))?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    lab.set_all_link_delays(Delay::ms(one_way_ms))?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let configuration = Configuration::new(&lab, &FIVE_HOSTS, TESTED_ETCD_VERSION)?
         .with_member("config", snapshot_count_config(20_000));
     assert_rolling_restart(
-        &mut scene,
-        &format!("another option for five members at {} ms", 2.0 * one_way),
+        &mut fixture,
+        &format!("another option for five members at {} ms", 2.0 * one_way_ms),
         &configuration,
     )?;
     for host in FIVE_HOSTS {
@@ -88,23 +88,23 @@ fn three_minor_versions_at_a_distance_lose_no_write() -> Result<()> {
     check_minor_upgrades("roll-versions-far", &FIVE_HOSTS, 50.0)
 }
 
-fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
+fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way_ms: f64) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    lab.set_all_link_delays(Delay::ms(one_way))?;
-    let mut scene = ClusterFixture::bootstrap_with_version(&lab, hosts, "3.5.30")?;
+    lab.set_all_link_delays(Delay::ms(one_way_ms))?;
+    let mut fixture = ClusterFixture::bootstrap_with_version(&lab, hosts, "3.5.30")?;
     // Two minor versions at once are refused in the plan already.
     let skip = Configuration::new(&lab, hosts, "3.7.3")?;
-    scene.terraform.write_file("main.tf", &skip.render())?;
-    let complaints = scene.terraform.apply_errors()?;
+    fixture.terraform.write_file("main.tf", &skip.render())?;
+    let errors = fixture.terraform.apply_errors()?;
     ensure!(
-        complaints.iter().any(|complaint| {
+        errors.iter().any(|complaint| {
             complaint.source_snippet.contains("version") && complaint.text.contains("one minor version at a time")
         }),
-        "{complaints:?}"
+        "{errors:?}"
     );
     for version in ["3.6.16", "3.7.3"] {
         let next = Configuration::new(&lab, hosts, version)?;
-        assert_rolling_restart(&mut scene, &format!("{} members to {version}", hosts.len()), &next)?;
+        assert_rolling_restart(&mut fixture, &format!("{} members to {version}", hosts.len()), &next)?;
         for host in hosts {
             let runs = member_status(&lab, host)?.version;
             ensure!(runs == version, "{host} runs {runs}");
@@ -112,8 +112,8 @@ fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way: f64) -> Res
     }
     // The way back has to be asked for.
     let back = Configuration::new(&lab, hosts, "3.6.16")?;
-    scene.terraform.write_file("main.tf", &back.render())?;
-    scene
+    fixture.terraform.write_file("main.tf", &back.render())?;
+    fixture
         .terraform
         .run_with_codes("plan", &[])?
         .expect_refusal("version-downgrade", &["allow_downgrade = true"])?;
@@ -133,8 +133,8 @@ fn a_new_version_at_the_same_path_restarts_the_members() -> Result<()> {
         let configuration = Configuration::new(&lab, &hosts, version)?;
         Ok(configuration.with_member("binary", "{ host_path = \"/opt/current\" }"))
     };
-    let mut scene = ClusterFixture::bootstrap_with_config(&lab, &hosts, &lies("3.6.16")?)?;
-    assert_rolling_restart(&mut scene, "another version at the same path", &lies("3.7.3")?)?;
+    let mut fixture = ClusterFixture::bootstrap_with_config(&lab, &hosts, &lies("3.6.16")?)?;
+    assert_rolling_restart(&mut fixture, "another version at the same path", &lies("3.7.3")?)?;
     for host in hosts {
         let runs = member_status(&lab, host)?.version;
         ensure!(runs == "3.7.3", "{host} runs {runs}");
@@ -149,35 +149,36 @@ fn no_member_is_restarted_if_that_would_break_the_quorum() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("roll-quorum"))
         .only_hosts(&hosts)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &hosts)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &hosts)?;
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
     let before = member_start_times(&lab, &["a1", "b1"])?;
-    let wanted = || {
+    let desired = || {
         Ok::<_, anyhow::Error>(
             Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?.with_member("config", snapshot_count_config(20_000)),
         )
     };
-    let hurried = wanted()?.with_member("timeouts", "{ update = \"15s\" }");
-    scene.terraform.write_file("main.tf", &hurried.render())?;
+    let hurried = desired()?.with_member("timeouts", "{ update = \"15s\" }");
+    fixture.terraform.write_file("main.tf", &hurried.render())?;
     let only = "-target=etcd_member.this[\"a1\"]";
-    let said = scene
+    let output = fixture
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-json", only])?;
-    let complaints = ErrorDiagnostic::parse_all(&said.stdout);
+    let errors = ErrorDiagnostic::parse_all(&output.stdout);
     ensure!(
-        complaints.iter().any(|complaint| complaint
+        errors.iter().any(|complaint| complaint
             .text
             .contains("would leave 1 of 3 voting members healthy, and 2 are needed")),
-        "{complaints:?}"
+        "{errors:?}"
     );
     ensure!(
         member_start_times(&lab, &["a1", "b1"])? == before,
         "a member was restarted"
     );
     run_etcdctl(&lab, "a1", "put works yes")?;
-    // With the third one back the same change goes through. One member waits for the other, so all of them get more time.
+    // With the third one back the same change goes through. One member waits for the other, so all of them get more
+    // time.
     lab.exec("c1", "systemctl start etcd-main")?.ok()?;
-    scene.terraform.write_file("main.tf", &wanted()?.render())?;
-    scene.terraform.apply()?;
-    scene.assert_healthy()
+    fixture.terraform.write_file("main.tf", &desired()?.render())?;
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()
 }

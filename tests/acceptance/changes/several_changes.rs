@@ -29,11 +29,11 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-first"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    scene
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    fixture
         .terraform
         .write_file("main.tf", &config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
-    scene
+    fixture
         .terraform
         .run_with_codes("apply", &[REPLACE_B1_OPTION])?
         .expect_success()?;
@@ -48,7 +48,7 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
         starts.values().all(|start| !(left..starts["b1"]).contains(start)),
         "{left}: {starts:?}"
     );
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-later"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     terraform
         .run_with_codes("destroy", &[r#"-target=etcd_member.this["b1"]"#])?
         .expect_success()?;
@@ -79,7 +79,7 @@ fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
             .expect_success()?;
     }
     assert_started_first(&lab, "b1")?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -88,8 +88,8 @@ fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-to-three"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
+    let terraform = &fixture.terraform;
     terraform.converge(&config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
     assert_started_first(&lab, "c1")?;
     terraform.converge(&config_with_snapshot_count(&lab, &THREE_HOSTS[..2], 7001)?)?;
@@ -105,8 +105,11 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("swap-upgrade"))
         .only_hosts(&["a1", "b1", "b2", "c1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let (terraform, both) = (&scene.terraform, Configuration::new(&lab, &swapped, "3.7.3")?.render());
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let (terraform, both) = (
+        &fixture.terraform,
+        Configuration::new(&lab, &swapped, "3.7.3")?.render(),
+    );
     terraform.write_file("main.tf", &both)?;
     terraform
         .run_with_codes("plan", &[])?
@@ -134,8 +137,8 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &protected)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &protected)?;
+    let terraform = &fixture.terraform;
     let with_id = |all: Configuration, host: &&str| all.with_server(host, "instance_id", hcl_string(host));
     let with_ids = THREE_HOSTS.iter().fold(protected, with_id);
     terraform.write_file("main.tf", &with_ids.render())?;
@@ -167,7 +170,7 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
     terraform
         .run_with_codes("apply", &[r#"-replace=etcd_member.this["c1"]"#])?
         .expect_success()?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]

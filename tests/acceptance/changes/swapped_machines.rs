@@ -31,19 +31,19 @@ fn a_quorum_moves_to_new_machines_one_server_at_a_time() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("new-machines"));
     let lab = builder.with_public_interfaces(&["a1", "a2", "b1", "b2"]).start()?;
     let old = Configuration::new(&lab, &ORIGINAL_HOSTS, TESTED_ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &ORIGINAL_HOSTS, &old)?;
-    let (terraform, before) = (&scene.terraform, lab.read_file("c1", "/etc/hosts")?);
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &ORIGINAL_HOSTS, &old)?;
+    let (terraform, before) = (&fixture.terraform, lab.read_file("c1", "/etc/hosts")?);
     let first = with_addresses_of_host(&lab, old.clone(), "a1", "a2")?;
     let both = with_addresses_of_host(&lab, first.clone(), "b1", "b2")?;
     terraform.write_file("main.tf", &both.render())?;
     let advice = [r#"b1: private_address = "10.0.0.11""#, "one server in each apply"];
-    let said = terraform.run_with_codes("apply", &[])?;
-    said.expect_refusal("change-quorum-on-old-machines", &advice)?;
+    let output = terraform.run_with_codes("apply", &[])?;
+    output.expect_refusal("change-quorum-on-old-machines", &advice)?;
     ensure!(lab.read_file("c1", "/etc/hosts")? == before, "c1 was changed");
     for step in [old, first, both] {
         terraform.converge(&step.render())?;
     }
-    ensure!(assert_one_cluster(&lab, &["a2", "b2", "c1"])? == scene.cluster_id);
+    ensure!(assert_one_cluster(&lab, &["a2", "b2", "c1"])? == fixture.cluster_id);
     Ok(())
 }
 
@@ -62,11 +62,11 @@ fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
     let both = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?;
     terraform.write_file("main.tf", &both.render())?;
     let words = ["Server a2 leads to a copy of the machine of a1", "as root on a2"];
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal("change-servers-misplaced", &words)?;
-    ensure!(!said.flat_text().contains("Give each machine the name"), "{said}");
-    let command = said.output.stderr.lines().find(|line| line.contains("userdel"));
+    ensure!(!output.flat_text().contains("Give each machine the name"), "{output}");
+    let command = output.output.stderr.lines().find(|line| line.contains("userdel"));
     run_on(&lab, "a2", command.context("no command")?)?;
     terraform.converge(&both.render())?;
     assert_one_cluster(&lab, &hosts).map(drop)
@@ -88,26 +88,26 @@ fn swapped_public_addresses_and_a_new_ssh_port_are_no_lost_quorum() -> Result<()
     eventually("b1 has lost its leader", || {
         Ok(run_etcdctl(&lab, "b1", "--command-timeout=1s get any").is_err())
     })?;
-    let said = terraform.run_with_codes("plan", &[])?;
-    let said = said
+    let output = terraform.run_with_codes("plan", &[])?;
+    let output = output
         .expect_refusal(
             "server-access-denied",
             &["pinned for the server a2", "pinned for the server a1"],
         )?
         .flat_text();
     ensure!(
-        !said.contains("host_key =") && !said.contains("accepts no writes"),
-        "{said}"
+        !output.contains("host_key =") && !output.contains("accepts no writes"),
+        "{output}"
     );
     let swapped = old
         .with_server("a1", "public_address", hcl_string("203.0.113.12"))
         .with_server("a2", "public_address", hcl_string("203.0.113.11"));
     terraform.write_file("main.tf", &swapped.render())?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_warning("no-quorum", &["may have no quorum"])?
         .flat_text();
-    ensure!(!said.contains("accepts no writes"), "{said}");
+    ensure!(!output.contains("accepts no writes"), "{output}");
     assert_one_cluster(&lab, &hosts)?;
 
     for host in hosts {

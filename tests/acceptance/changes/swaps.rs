@@ -1,4 +1,4 @@
-//! What a plan and its errors say while servers come and go.
+//! The messages of plans and errors while servers are added and removed.
 
 use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;
@@ -16,8 +16,8 @@ const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 fn a_swap_that_stops_halfway_reports_how_small_the_cluster_is() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("swap-two"));
     let lab = builder.with_public_interfaces(&["a1", "a2", "b1", "b2"]).start()?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     let new = ["a2", "b2", "c1"];
     let swapped = Configuration::new(&lab, &new, TESTED_ETCD_VERSION)?;
     lab.close_port("c1", "b2", 2380)?;
@@ -27,22 +27,22 @@ fn a_swap_that_stops_halfway_reports_how_small_the_cluster_is() -> Result<()> {
         .run_with_codes("plan", &[])?
         .expect_warning("few-servers-stay", &warning)?;
     let numbers = ["This step changed nothing", "1 voting member, and `servers` has 3"];
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal("change-preflight-failed", &numbers)?;
-    ensure!(!said.flat_text().contains("othing was changed"), "{said}");
+    ensure!(!output.flat_text().contains("othing was changed"), "{output}");
     lab.open_ports("b2")?;
     terraform.apply()?;
 
     // The replaced member leaves, and its port is taken at once.
     let take = "systemd-run --unit=taker sh -c 'while systemctl is-active -q etcd-main; do sleep 0.05; done; exec nc -lkp 2380'";
     run_on(&lab, "b2", take)?;
-    let said = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b2"]"#])?;
-    said.expect_refusal("member-port-taken", &["2 voting members, and `servers` has 3"])?;
+    let output = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b2"]"#])?;
+    output.expect_refusal("member-port-taken", &["2 voting members, and `servers` has 3"])?;
     run_on(&lab, "b2", "systemctl stop taker")?;
     terraform.apply()?;
-    scene.member_hosts = new.to_vec();
-    scene.assert_healthy()
+    fixture.member_hosts = new.to_vec();
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -89,15 +89,15 @@ fn a_growth_announces_the_restarts_that_are_certain() -> Result<()> {
         .with_cluster("heartbeat_interval", "100")
         .with_cluster("election_timeout", "1000");
     terraform.write_file("main.tf", &grown.render())?;
-    let said = terraform.run_with_codes("apply", &[])?;
-    let said = said
+    let output = terraform.run_with_codes("apply", &[])?;
+    let output = output
         .expect_warning("member-restarts", &["The member on a1 restarts"])?
         .flat_text();
     let after = member_start_times(&lab, &old)?;
     ensure!(before["a1"] != after["a1"]);
     ensure!(
-        said.contains("on a2 restarts") == (before["a2"] != after["a2"]),
-        "{said}"
+        output.contains("on a2 restarts") == (before["a2"] != after["a2"]),
+        "{output}"
     );
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::lab_prefix;
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 pub(crate) const LOCK_KEY: &str = "terraform-provider-etcd/main/lock";
-/// An election, and not a quorum that was broken.
+/// The longest pause of writes that an election explains. A longer one means that the quorum was broken.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 
 fn snapshot_count_config(count: u32) -> String {
@@ -28,17 +28,17 @@ fn snapshot_count_config(count: u32) -> String {
 fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("two")).only_hosts(&hosts).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    // A copy of the state in another folder.
-    let mut other = ClusterFixture::for_existing_cluster(&lab, &THREE_HOSTS, scene.cluster_id)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    // A copy of the state in another directory.
+    let mut other = ClusterFixture::for_existing_cluster(&lab, &THREE_HOSTS, fixture.cluster_id)?;
     let state = "terraform.tfstate";
     fs::copy(
-        scene.terraform.work_dir().join(state),
+        fixture.terraform.work_dir().join(state),
         other.terraform.work_dir().join(state),
     )?;
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
     let four = Configuration::new(&lab, &hosts, ETCD_VERSION)?;
-    scene.terraform.write_file(
+    fixture.terraform.write_file(
         "main.tf",
         &three
             .clone()
@@ -49,12 +49,12 @@ fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
 
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
     writer.add_host("a2");
-    let rolls = scene.terraform.start_in_background(&APPLY_ARGUMENTS)?;
+    let rolls = fixture.terraform.start_in_background(&APPLY_ARGUMENTS)?;
     let adds = other.terraform.start_in_background(&APPLY_ARGUMENTS)?;
     let (rolled, added) = (rolls.wait()?, adds.wait()?);
     added.ok().context("the one that adds")?;
-    // Its state does not know the member that was added. Where that one votes before it has its turn, it can't see it well, and
-    // has to refuse.
+    // Its state does not know the member that was added. Where that one votes before it has its turn, it can't see it
+    // well, and has to refuse.
     if !rolled.success() {
         let words: Vec<&str> = rolled.stderr.split_whitespace().filter(|word| *word != "│").collect();
         let words = words.join(" ");
@@ -72,7 +72,7 @@ fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
     // The last apply wins, with the same result as if it had run alone.
     fs::copy(
         other.terraform.work_dir().join(state),
-        scene.terraform.work_dir().join(state),
+        fixture.terraform.work_dir().join(state),
     )?;
     let both = four.with_member("config", snapshot_count_config(20_001)).render();
     other.terraform.write_file("main.tf", &both)?;
@@ -101,7 +101,7 @@ fn an_apply_continues_when_a_foreign_lock_expires() -> Result<()> {
 fn check_taken_lock(name: &str, extent: TestExtent) -> Result<()> {
     let hosts = extent.pick(&THREE_HOSTS[..1], &THREE_HOSTS[..]);
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, hosts)?;
+    let fixture = ClusterFixture::bootstrap(&lab, hosts)?;
     // A run on another machine holds the lock.
     run_etcdctl(&lab, "a1", &format!("put {LOCK_KEY} 'a colleague on another machine'"))?;
     let rolling = |timeout: &str| -> Result<String> {
@@ -111,11 +111,11 @@ fn check_taken_lock(name: &str, extent: TestExtent) -> Result<()> {
             .with_member("timeouts", format!("{{ update = {} }}", hcl_string(timeout)))
             .render())
     };
-    scene.terraform.write_file("main.tf", &rolling("15s")?)?;
-    let said = scene.terraform.apply_expecting_failure()?;
+    fixture.terraform.write_file("main.tf", &rolling("15s")?)?;
+    let output = fixture.terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("a colleague on another machine holds the cluster lock"),
-        "{said}"
+        output.contains("a colleague on another machine holds the cluster lock"),
+        "{output}"
     );
     for host in hosts {
         let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
@@ -133,9 +133,9 @@ fn check_taken_lock(name: &str, extent: TestExtent) -> Result<()> {
         "a1",
         &format!("put {LOCK_KEY} --lease={lease} 'a colleague on another machine'"),
     )?;
-    scene.terraform.write_file("main.tf", &rolling("300s")?)?;
-    scene.terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.terraform.write_file("main.tf", &rolling("300s")?)?;
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()?;
     wait_until("the lock is given back", Duration::from_secs(15), || {
         Ok(run_etcdctl(&lab, "a1", &format!("get --keys-only {LOCK_KEY}"))?
             .trim()

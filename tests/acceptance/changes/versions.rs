@@ -11,7 +11,7 @@ use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// a1 has the first version, and the others the second.
+/// A configuration in which a1 has the etcd version `first`, and the other members have `others`.
 fn mixed_version_config(lab: &Lab, hosts: &[&str], first: &str, others: &str) -> Result<Configuration> {
     let version = format!("(each.key == \"a1\" ? {first:?} : {others:?})");
     Ok(Configuration::new(lab, hosts, others)?
@@ -20,13 +20,13 @@ fn mixed_version_config(lab: &Lab, hosts: &[&str], first: &str, others: &str) ->
 }
 
 fn wait_for_storage_version(lab: &Lab, version: &str) -> Result<()> {
-    let wanted = format!("\"storageVersion\":\"{version}\"");
-    eventually(&wanted, || {
-        Ok(run_etcdctl(lab, "a1", "endpoint status -w json")?.contains(&wanted))
+    let desired = format!("\"storageVersion\":\"{version}\"");
+    eventually(&desired, || {
+        Ok(run_etcdctl(lab, "a1", "endpoint status -w json")?.contains(&desired))
     })
 }
 
-/// It hangs from the plan on, so only its program can tell that its data is too new for the wanted version.
+/// The member hangs from the plan on, so only its binary shows that its data is too new for the desired version.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_unresponsive_member_is_not_downgraded() -> Result<()> {
@@ -118,11 +118,11 @@ fn keys_of_the_v2_api_stop_an_upgrade_before_it_begins() -> Result<()> {
     )?;
 
     terraform.write_file("main.tf", &with("3.6.16")?.render())?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("plan", &[])?
         .expect_refusal("version-has-v2-data", &[])?
         .to_string();
-    let delete = said
+    let delete = output
         .lines()
         .find_map(|line| line.contains("-X DELETE").then(|| line.trim_start_matches(['│', ' '])));
     run_on(&lab, "a1", delete.context("no command")?)?;

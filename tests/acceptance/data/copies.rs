@@ -1,5 +1,5 @@
-//! Data that is not the member's own, or older than what it has told the cluster: shown in every plan, never counted as the other's, and
-//! mended by what the message says.
+//! A member has another member's data, or data older than what it has acknowledged. Every plan shows this, the copy
+//! never counts as the other member, and the message's advice repairs it.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -19,7 +19,7 @@ fn systemctl_etcd(lab: &Lab, host: &str, verb: &str) -> Result<()> {
     lab.exec(host, &format!("systemctl {verb} etcd-main"))?.ok().map(drop)
 }
 
-/// The data of one server's member comes to another's, whose member does not run.
+/// Copies the member's data from the host `from` to the host `to`, whose member must be stopped.
 fn copy_member_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
     let packed = lab
         .exec(from, "tar -C /var/lib/etcd/main -cz member | base64 -w0")?
@@ -29,7 +29,7 @@ fn copy_member_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
     lab.exec(to, unpack)?.ok().map(drop)
 }
 
-/// Whether etcd on this server answers.
+/// Whether etcd on this host responds to a status request.
 fn member_responds(lab: &Lab, host: &str) -> Result<bool> {
     Ok(member_status(lab, host).is_ok())
 }
@@ -67,7 +67,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
             "That is safe now: without this member, 2 of 2 members are healthy, and 2 are needed",
         ],
     )?;
-    // The advice, word by word.
+    // The advice, followed exactly.
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.assert_empty_plan()?;
@@ -105,7 +105,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         ],
     )?;
 
-    // That advice, word by word.
+    // That advice, followed exactly.
     systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("a2", "mv /var/lib/etcd/main/member /root/older")?.ok()?;
     copy_member_data(&lab, "b1", "a2")?;
@@ -120,7 +120,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     assert_one_cluster(&lab, &HOSTS).map(drop)
 }
 
-/// Without a quorum, a copy that was just started answers nothing, or has no leader.
+/// Without a quorum, a copy that was just started does not respond, or has no leader.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_running_copy_is_reported_without_a_quorum() -> Result<()> {
@@ -192,9 +192,10 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
             "That is safe now",
         ],
     )?;
-    // While the guard prepares the next start, systemd shows neither a process nor its time. That moment is made longer here.
-    let folder = "/run/systemd/system/etcd-main.service.d";
-    let hold = format!("mkdir {folder} && printf '[Service]\\nExecStartPre=+/bin/sleep 80\\n' >{folder}/hold.conf");
+    // While the guard prepares the next start, systemd shows neither a process nor its time. That moment is made longer
+    // here.
+    let dir = "/run/systemd/system/etcd-main.service.d";
+    let hold = format!("mkdir {dir} && printf '[Service]\\nExecStartPre=+/bin/sleep 80\\n' >{dir}/hold.conf");
     lab.exec("b1", &format!("{hold} && systemctl daemon-reload"))?.ok()?;
     eventually("its start is held", || {
         let holds = "grep -q sleep /proc/$(systemctl show -p ControlPID --value etcd-main)/comm";
@@ -202,7 +203,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     })?;
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     assert_contains_all(&text, &["Warning: The member on server b1 is in a crash loop"])?;
-    lab.exec("b1", &format!("rm -r {folder} && systemctl daemon-reload"))?
+    lab.exec("b1", &format!("rm -r {dir} && systemctl daemon-reload"))?
         .ok()?;
 
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
@@ -220,7 +221,8 @@ fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
     terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
-    // The machine comes back from a backup that is older than its member's replacement. etcd ends at once with that data.
+    // The machine comes back from a backup that is older than its member's replacement. etcd ends at once with that
+    // data.
     systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/backup")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
@@ -251,7 +253,7 @@ fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
             "stop the service etcd-main.service",
         ],
     )?;
-    // The advice, word by word.
+    // The advice, followed exactly.
     systemctl_etcd(&lab, "b1", "stop")?;
     lab.exec("b1", "mv /var/lib/etcd/main/member /root/of-a2")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;

@@ -43,23 +43,24 @@ pub(crate) fn assert_value_is_correct(lab: &Lab, hosts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The first command of a message that has this text, for the resources of the tests.
-pub(crate) fn advised_command(said: &CommandResult, with: &str) -> Result<String> {
-    let all = [&said.output.stdout, &said.output.stderr];
+/// The first advised command in Terraform's output that contains `with`, with the tests' resource name filled in.
+pub(crate) fn advised_command(output: &CommandResult, with: &str) -> Result<String> {
+    let all = [&output.output.stdout, &output.output.stderr];
     let mut lines = all.into_iter().flat_map(|text| text.lines());
     let line = lines.find(|line| line.starts_with("  ") && line.contains(with));
     Ok(line
-        .with_context(|| format!("no {with} in {said}"))?
+        .with_context(|| format!("no {with} in {output}"))?
         .trim()
         .replace("<name>", "this"))
 }
 
-/// Saves the data of the suspect, and runs the advised apply that has this text.
-fn follow_advice(scene: &ClusterFixture<'_>, said: &CommandResult, suspect: &str, with: &str) -> Result<()> {
-    run_on(scene.lab, suspect, &advised_command(said, "snapshot save")?)?;
-    run_on(scene.lab, suspect, "test -s /root/suspect.db")?;
-    let apply = advised_command(said, with)? + " -auto-approve -no-color";
-    scene.terraform.run_shell(&apply)?.ok().map(drop)
+/// Saves the data of the member on `suspect` with the advised command, and then runs the advised apply that contains
+/// `with`.
+fn follow_advice(fixture: &ClusterFixture<'_>, output: &CommandResult, suspect: &str, with: &str) -> Result<()> {
+    run_on(fixture.lab, suspect, &advised_command(output, "snapshot save")?)?;
+    run_on(fixture.lab, suspect, "test -s /root/suspect.db")?;
+    let apply = advised_command(output, with)? + " -auto-approve -no-color";
+    fixture.terraform.run_shell(&apply)?.ok().map(drop)
 }
 
 #[test]
@@ -67,8 +68,8 @@ fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()
     let lab = LabSpec::standard(&lab_prefix("differs"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     move_leader_to(&lab, &THREE_HOSTS, "a1")?;
     corrupt_database_value(&lab, "a1")?;
     let before = member_start_times(&lab, &THREE_HOSTS)?;
@@ -77,7 +78,7 @@ fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()
     replaced.expect_refusal("leaving-data-differs", &[r#"-replace='etcd_member.<name>["a1"]'"#])?;
     let rolled = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", SNAPSHOT_COUNT_CONFIG);
     terraform.write_file("main.tf", &rolled.render())?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal("member-data-differs", &[])?;
     ensure!(
@@ -85,9 +86,9 @@ fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()
         "a member was restarted"
     );
 
-    follow_advice(&scene, &said, "a1", "terraform apply")?;
+    follow_advice(&fixture, &output, "a1", "terraform apply")?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -96,23 +97,23 @@ fn a_good_member_that_etcd_has_stopped_is_not_blamed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-ended"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     move_leader_to(&lab, &THREE_HOSTS, "a1")?;
     corrupt_database_value(&lab, "a1")?;
     lab.exec("b1", "systemctl restart --no-block etcd-main")?;
     eventually("etcd has ended b1", || {
         Ok(run_on(&lab, "b1", "journalctl -u etcd-main")?.contains("found data inconsistency with peers"))
     })?;
-    let said = terraform.run_with_codes("apply", &[])?;
-    ensure!(said.flat_text().contains("may have the good data"), "{said}");
+    let output = terraform.run_with_codes("apply", &[])?;
+    ensure!(output.flat_text().contains("may have the good data"), "{output}");
 
     // One member against one is no majority.
-    let said = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
-    let said = said.expect_refusal("member-data-differs", &["ETCD_TRUSTED_MEMBER=main/c1"])?;
-    follow_advice(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/c1")?;
+    let output = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
+    let output = output.expect_refusal("member-data-differs", &["ETCD_TRUSTED_MEMBER=main/c1"])?;
+    follow_advice(&fixture, &output, "a1", "ETCD_TRUSTED_MEMBER=main/c1")?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -121,9 +122,9 @@ fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-destroy"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     corrupt_database_value(&lab, "b1")?;
-    scene.terraform.destroy().map(drop)
+    fixture.terraform.destroy().map(drop)
 }
 
 #[test]
@@ -132,20 +133,20 @@ fn the_advice_works_if_a_third_member_has_lost_its_data() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-wiped"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     move_leader_to(&lab, &THREE_HOSTS, "a1")?;
     corrupt_database_value(&lab, "a1")?;
     run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
-    let said = scene
+    let output = fixture
         .terraform
         .run_with_codes("apply", &[])?
         .expect_refusal("member-data-differs", &[])?;
-    follow_advice(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
+    follow_advice(&fixture, &output, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
-/// Has a member believe that it has applied ten writes which it has not.
+/// Makes the member on `host` skip ten writes that it records as applied. They are written through the host `through`.
 fn skip_writes(lab: &Lab, host: &str, through: &str) -> Result<()> {
     run_on(lab, host, "systemctl stop etcd-main")?;
     for number in 0..10 {
@@ -170,14 +171,14 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
     let lab = LabSpec::standard(&lab_prefix("differs-skipped"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     move_leader_to(&lab, &THREE_HOSTS, "c1")?;
     skip_writes(&lab, "a1", "c1")?;
     let file = terraform.work_dir().join("main.db");
     let snapshot = snapshot_hcl(&format!("path = {}", hcl_string(&file.display().to_string())));
     terraform.write_file("more.tf", &(snapshot + STATUS_HCL))?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("plan", &[])?
         .expect_warning("members-differ", &["a1 (only at revision"])?;
     let read = ["-target=etcd_snapshot.main", "-target=data.etcd_cluster_status.main"];
@@ -198,9 +199,9 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
     );
 
     terraform.write_file("more.tf", "")?;
-    follow_advice(&scene, &said, "a1", "terraform apply")?;
+    follow_advice(&fixture, &output, "a1", "terraform apply")?;
     ensure!(run_etcdctl(&lab, "a1", "get skipped/9 --print-value-only")?.trim() == "yes");
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -209,8 +210,8 @@ fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-snapshot"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     move_leader_to(&lab, &THREE_HOSTS, "c1")?;
     corrupt_database_value(&lab, "a1")?;
     let file = terraform.work_dir().join("main.db");
@@ -230,8 +231,8 @@ fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-quiet"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     move_leader_to(&lab, &THREE_HOSTS, "c1")?;
     let written: Value = serde_json::from_str(&run_etcdctl(
         &lab,
@@ -263,13 +264,13 @@ fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
     terraform.write_file("more.tf", "")?;
     let replaced = terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
     follow_advice(
-        &scene,
+        &fixture,
         &replaced.expect_refusal("leaving-data-differs", &[])?,
         "a1",
         "terraform apply",
     )?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -278,17 +279,17 @@ fn how_long_the_comparison_of_a_gibibyte_takes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-large"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     run_on(&lab, "a1", "head -c 1048000 /dev/urandom >/tmp/value")?;
     run_etcdctl(
         &lab,
         "a1",
         "version; for at in $(seq 1024); do etcdctl put large/$at </tmp/value; done",
     )?;
-    let log = scene.terraform.log_everything();
+    let log = fixture.terraform.log_everything();
     let rolled = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", SNAPSHOT_COUNT_CONFIG);
-    scene.terraform.write_file("main.tf", &rolled.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &rolled.render())?;
+    fixture.terraform.apply()?;
     let log = std::fs::read_to_string(log)?;
     let lines: Vec<&str> = log
         .lines()

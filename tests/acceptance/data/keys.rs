@@ -43,8 +43,8 @@ fn single_member_config(lab: &Lab) -> Result<Configuration> {
 
 /// The keys with this prefix, each with etcd's own record of it.
 fn key_records(lab: &Lab, prefix: &str) -> Result<BTreeMap<Vec<u8>, Value>> {
-    let answer: Value = serde_json::from_str(&run_etcdctl(lab, "a1", &format!("get -w json --prefix {prefix}"))?)?;
-    let all = answer["kvs"].as_array().into_iter().flatten();
+    let response: Value = serde_json::from_str(&run_etcdctl(lab, "a1", &format!("get -w json --prefix {prefix}"))?)?;
+    let all = response["kvs"].as_array().into_iter().flatten();
     all.map(|record| Ok((decode_base64(&record["key"])?, record.clone())))
         .collect()
 }
@@ -53,7 +53,7 @@ fn decode_base64(base64: &Value) -> Result<Vec<u8>> {
     Ok(STANDARD.decode(base64.as_str().unwrap_or_default())?)
 }
 
-/// The value of a key that [`key_hcl`] declares.
+/// Reads from etcd the value of a key that [`key_hcl`] declares.
 fn stored_value(lab: &Lab, name: &str) -> Result<Vec<u8>> {
     let key = format!("/app/{name}");
     let records = key_records(lab, &key)?;
@@ -101,7 +101,7 @@ fn keys_are_written_repaired_imported_and_read() -> Result<()> {
         "a replacement deleted the key"
     );
 
-    // More than one page, and more than any other answer may have.
+    // More than one page, and more than any other response may have.
     run_on(
         &lab,
         "a1",

@@ -1,4 +1,4 @@
-//! A line that is too slow for a transfer of the database, and a disk that is too small for a defragmentation.
+//! A network link that is too slow for a transfer of the database, and a disk that is too small for a defragmentation.
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{FileSystem, LabSpec};
@@ -8,7 +8,7 @@ use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{eventually, member_start_times, move_leader_to, run_etcdctl, run_on};
 use crate::lab_prefix;
 
-/// With a short log the leader sends its database.
+/// etcd options that keep the raft log short, so that the leader sends its database to a member that is behind.
 pub(crate) const SHORT_LOG_CONFIG: &str = r#"{ "snapshot-count" = "5", "snapshot-catchup-entries" = "5" }"#;
 pub(crate) const FILL_DATABASE_COMMANDS: &str = "version; head -c 1000000 /dev/urandom >/tmp/value; for at in $(seq 40); do etcdctl put large/$at </tmp/value; done";
 
@@ -21,7 +21,7 @@ fn a_join_that_outlasts_its_timeout_reports_its_progress() -> Result<()> {
     let of = |hosts: &[&str]| {
         Ok::<_, anyhow::Error>(Configuration::new(&lab, hosts, ETCD_VERSION)?.with_member("config", SHORT_LOG_CONFIG))
     };
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &["a1"], &of(&["a1"])?)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &["a1"], &of(&["a1"])?)?;
     run_etcdctl(&lab, "a1", FILL_DATABASE_COMMANDS)?;
     run_on(
         &lab,
@@ -29,15 +29,15 @@ fn a_join_that_outlasts_its_timeout_reports_its_progress() -> Result<()> {
         "tc qdisc add dev eth0 root handle 1: htb default 1; tc class add dev eth0 parent 1: classid 1:1 htb rate 4mbit",
     )?;
     let hasty = of(&["a1", "b1"])?.with_member("timeouts", r#"{ create = "45s" }"#);
-    scene.terraform.write_file("main.tf", &hasty.render())?;
-    let said = scene.terraform.run_with_codes("apply", &[])?;
-    said.expect_refusal("member-transfer-unfinished", &["MB have arrived", "timeouts.create"])?;
+    fixture.terraform.write_file("main.tf", &hasty.render())?;
+    let output = fixture.terraform.run_with_codes("apply", &[])?;
+    output.expect_refusal("member-transfer-unfinished", &["MB have arrived", "timeouts.create"])?;
     run_on(
         &lab,
         "a1",
         "tc class change dev eth0 parent 1: classid 1:1 htb rate 1gbit",
     )?;
-    scene.terraform.converge(&hasty.render()).map(drop)
+    fixture.terraform.converge(&hasty.render()).map(drop)
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
         .only_hosts(&hosts)
         .start()?;
     let configuration = Configuration::new(&lab, &hosts, ETCD_VERSION)?.with_member("config", SHORT_LOG_CONFIG);
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &hosts, &configuration)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &hosts, &configuration)?;
     move_leader_to(&lab, &hosts, "a1")?;
     run_on(&lab, "c1", "systemctl stop etcd-main")?;
     run_etcdctl(&lab, "a1", FILL_DATABASE_COMMANDS)?;
@@ -63,14 +63,14 @@ fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
     eventually("the transfer begins", || {
         Ok(!run_on(&lab, "c1", "find /var/lib/etcd -path '*/snap/tmp*'")?.is_empty())
     })?;
-    let said = scene
+    let output = fixture
         .terraform
         .run_with_codes("plan", &[])?
         .expect_warning("member-receiving-database", &["MB have arrived"])?;
-    ensure!(!said.warning_codes.contains("member-unresponsive"), "{said}");
+    ensure!(!output.warning_codes.contains("member-unresponsive"), "{output}");
     let before = member_start_times(&lab, &hosts)?;
     run_on(&lab, "a1", "tc qdisc del dev eth0 root")?;
-    scene.terraform.converge(&configuration.render())?;
+    fixture.terraform.converge(&configuration.render())?;
     ensure!(member_start_times(&lab, &hosts)? == before, "a member was restarted");
     Ok(())
 }
@@ -82,8 +82,8 @@ fn a_defragmentation_without_free_space_is_refused() -> Result<()> {
         .only_hosts(&["a1"])
         .with_disk_on_all(FileSystem::Ext4)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let terraform = &fixture.terraform;
     terraform.write_file(
         "action.tf",
         "action \"etcd_defragment\" \"all\" {\n  config { cluster = etcd_cluster.main }\n}\n",

@@ -36,18 +36,18 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
 
     // Seen before it leaves.
     terraform.write_file("main.tf", &deleting.clone().members_on(&["a1"]).render())?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
         lab.read_file("a2", "/srv/volume/file")? == "precious",
         "the volume's file is gone"
     );
-    let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
     for word in [
         "Nothing was deleted",
         "This step changed nothing",
         "/var/lib/etcd/main/back ups",
     ] {
-        ensure!(flat.contains(word), "{word}: {said}");
+        ensure!(flat.contains(word), "{word}: {output}");
     }
     ensure!(
         run_etcdctl(&lab, "a1", "member list")?.lines().count() == 2,
@@ -96,11 +96,11 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
 
     // An empty cluster in its place says where the data is.
     terraform.destroy()?;
-    let said = terraform.apply()?;
-    let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = terraform.apply()?;
+    let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
         flat.contains("Code: founded-empty") && flat.contains("/var/lib/etcd/main/member.removed-"),
-        "{said}"
+        "{output}"
     );
     terraform.destroy().map(drop)
 }

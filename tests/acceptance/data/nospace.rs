@@ -38,7 +38,7 @@ action "etcd_disarm_alarms" "all" {
 }
 "#;
 
-/// Writes one key again and again, until etcd takes no more: all but its last revision is what a compaction gives back.
+/// Overwrites one key until etcd refuses the write. A compaction frees all but its last revision.
 fn fill_database(lab: &Lab, host: &str) -> Result<()> {
     lab.exec(host, "head -c 500000 /dev/urandom | base64 >/tmp/much")?
         .ok()?;
@@ -51,9 +51,9 @@ fn fill_database(lab: &Lab, host: &str) -> Result<()> {
     bail!("a hundred large values and no end");
 }
 
-fn read_status(scene: &ClusterFixture<'_>) -> Result<Value> {
-    scene.terraform.apply()?;
-    Ok(scene.terraform.state()?["values"]["outputs"]["status"]["value"].take())
+fn read_status(fixture: &ClusterFixture<'_>) -> Result<Value> {
+    fixture.terraform.apply()?;
+    Ok(fixture.terraform.state()?["values"]["outputs"]["status"]["value"].take())
 }
 
 /// Gives another holder the lock on this server, for longer than the test takes.
@@ -70,37 +70,37 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
     let base = |hosts: &[&str], options: &str| -> Result<Configuration> {
         Ok(Configuration::new(&lab, hosts, ETCD_VERSION)?.with_member("config", options))
     };
-    let mut scene =
+    let mut fixture =
         ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &base(&THREE_HOSTS, SMALL_QUOTA_CONFIG)?)?;
-    let write = |scene: &ClusterFixture<'_>, configuration: Configuration| {
-        scene
+    let write = |fixture: &ClusterFixture<'_>, configuration: Configuration| {
+        fixture
             .terraform
             .write_file("main.tf", &(configuration.render() + STATUS_HCL))
     };
     fill_database(&lab, "a1")?;
-    scene.terraform.checker.allow_degraded_on("alarm");
+    fixture.terraform.checker.allow_degraded_on("alarm");
 
-    // It is seen.
-    write(&scene, base(&THREE_HOSTS, SMALL_QUOTA_CONFIG)?)?;
-    let (text, _) = flat_output_and_exit_code(&scene.terraform, &["plan"])?;
+    // The status reports it.
+    write(&fixture, base(&THREE_HOSTS, SMALL_QUOTA_CONFIG)?)?;
+    let (text, _) = flat_output_and_exit_code(&fixture.terraform, &["plan"])?;
     assert_contains_all(&text, &["The cluster main has an alarm", "NOSPACE"])?;
-    let full = read_status(&scene)?;
+    let full = read_status(&fixture)?;
     ensure!(full["healthy"] == false && full["has_quorum"] == true, "{full:#}");
     let problems = full["problems"].to_string();
     ensure!(problems.contains("the alarm NOSPACE is raised"), "{problems}");
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &base(&THREE_HOSTS, SMALL_QUOTA_CONFIG)?.render())?;
-    scene.terraform.apply()?;
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.apply()?;
+    fixture.terraform.assert_empty_plan()?;
 
     // The apply waits for another lock holder, although etcd can't store the lock. One server alone can't grant it.
     hold_server_lock(&lab, "b1")?;
     hold_server_lock(&lab, "c1")?;
     let hasty = base(&THREE_HOSTS, LARGER_QUOTA_CONFIG)?.with_member("timeouts", "{ update = \"20s\" }");
-    write(&scene, hasty)?;
+    write(&fixture, hasty)?;
     let before = member_start_times(&lab, &THREE_HOSTS)?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("a stranger holds the cluster lock"), "{refused}");
     ensure!(
         member_start_times(&lab, &THREE_HOSTS)? == before,
@@ -109,9 +109,9 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
     lab.exec("c1", "rm /run/etcd-main.lock")?.ok()?;
 
     // A larger quota is a rolling change like any other.
-    write(&scene, base(&THREE_HOSTS, LARGER_QUOTA_CONFIG)?)?;
+    write(&fixture, base(&THREE_HOSTS, LARGER_QUOTA_CONFIG)?)?;
     let began = Instant::now();
-    scene.terraform.apply().context("a larger quota")?;
+    fixture.terraform.apply().context("a larger quota")?;
     eprintln!(
         "a larger quota while NOSPACE is raised: applied in {:.1?}",
         began.elapsed()
@@ -124,41 +124,41 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
     lab.exec("b1", "rm /run/etcd-main.lock")?.ok()?;
 
     // So is another member, and one less.
-    let full = read_status(&scene)?;
+    let full = read_status(&fixture)?;
     ensure!(full["members"]["a1"]["quota"] == 67_108_864, "{full:#}");
     ensure!(full["problems"].to_string().contains("NOSPACE"), "{full:#}");
     let four = ["a1", "a2", "b1", "c1"];
-    write(&scene, base(&four, LARGER_QUOTA_CONFIG)?)?;
-    scene.terraform.apply().context("3 to 4")?;
+    write(&fixture, base(&four, LARGER_QUOTA_CONFIG)?)?;
+    fixture.terraform.apply().context("3 to 4")?;
     ensure!(member_list(&lab, "a2")?.len() == 4);
     let three = ["a2", "b1", "c1"];
     let leaves = member_id(&lab, "a1")?;
-    write(&scene, base(&three, LARGER_QUOTA_CONFIG)?)?;
-    scene.terraform.apply().context("4 to 3")?;
+    write(&fixture, base(&three, LARGER_QUOTA_CONFIG)?)?;
+    fixture.terraform.apply().context("4 to 3")?;
     ensure!(member_list(&lab, "a2")?.len() == 3);
-    scene.member_hosts = three.to_vec();
+    fixture.member_hosts = three.to_vec();
 
     // A change of members disarms the alarms of those that have left. One that comes later is shown.
     raise_alarm(&lab, "a2", leaves, "NOSPACE")?;
     let orphaned = format!("the alarm NOSPACE of a member that has left (ID {leaves:x}) is still raised");
-    let left = read_status(&scene)?;
+    let left = read_status(&fixture)?;
     ensure!(
         left["problems"].to_string().contains(&orphaned),
         "{:#}",
         left["problems"]
     );
-    free_database_space(&scene)?;
-    let whole = read_status(&scene)?;
+    free_database_space(&fixture)?;
+    let whole = read_status(&fixture)?;
     ensure!(whole["healthy"] == true, "{:#}", whole["problems"]);
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &base(&three, LARGER_QUOTA_CONFIG)?.render())?;
-    scene.terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()?;
     let writer = Writer::start(&lab, &three)?;
     eventually("it is written again", || Ok(writer.acknowledged_count() > 100))?;
     writer.stop()?.assert_nothing_lost()?;
-    scene.terraform.destroy().map(drop)
+    fixture.terraform.destroy().map(drop)
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
         let options = format!("{{ quota-backend-bytes = {quota}, backend-batch-interval = \"2s\" }}");
         anyhow::Ok(Configuration::new(&lab, &THREE_HOSTS, version)?.with_member("config", options))
     };
-    let night = AdviceFollower::with_cluster(&lab, &with("3.6.16", QUOTA_BYTES)?)?;
-    let terraform = &night.terraform;
+    let user = AdviceFollower::with_cluster(&lab, &with("3.6.16", QUOTA_BYTES)?)?;
+    let terraform = &user.terraform;
     // etcd compares the quota with what it has committed to the file, so quick writes take the database beyond it.
     fill_database(&lab, "a1")?;
     terraform.checker.allow_degraded_on("alarm");
@@ -203,23 +203,24 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
     terraform.apply().context("a larger quota")?;
     run_etcdctl(&lab, "a1", "alarm disarm")?;
     run_etcdctl(&lab, "b1", "put written again")?;
-    night.assert_cluster_intact(&THREE_HOSTS)
+    user.assert_cluster_intact(&THREE_HOSTS)
 }
 
-/// Compact, defragment each, disarm: as the guide says.
-fn free_database_space(scene: &ClusterFixture<'_>) -> Result<()> {
-    for (action, said) in [
+/// Runs the actions that the guide lists for a full database: compact, defragment each member, and disarm the alarms.
+fn free_database_space(fixture: &ClusterFixture<'_>) -> Result<()> {
+    for (action, output) in [
         ("etcd_compact.history", "compacted the history"),
         ("etcd_defragment.all", "freed on 3 members"),
         ("etcd_disarm_alarms.all", "NOSPACE"),
     ] {
-        let words = invoke(&scene.terraform, action, &[])?;
-        ensure!(words.contains(said), "{action}: {words}");
+        let words = invoke(&fixture.terraform, action, &[])?;
+        ensure!(words.contains(output), "{action}: {words}");
     }
     Ok(())
 }
 
-/// As the member itself would raise it.
+/// Raises `alarm` for the member with the ID `member`, as that member would itself. The request goes through the host
+/// `through`.
 pub(crate) fn raise_alarm(lab: &Lab, through: &str, member: u64, alarm: &str) -> Result<()> {
     let request = format!("{{\"action\":\"ACTIVATE\",\"memberID\":\"{member}\",\"alarm\":\"{alarm}\"}}");
     let raise = format!(
@@ -236,7 +237,7 @@ pub(crate) fn member_id(lab: &Lab, host: &str) -> Result<u64> {
         .with_context(|| format!("no {host} in {members:?}"))
 }
 
-/// The data of one member are said to differ: it alone may be disturbed, by being replaced.
+/// If an alarm reports that one member's data differ, only that member may be disturbed, by its replacement.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()> {
@@ -244,10 +245,10 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &configuration)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &configuration)?;
     let b1 = member_id(&lab, "b1")?;
     raise_alarm(&lab, "a1", b1, "CORRUPT")?;
-    scene.terraform.checker.allow_degraded_on("alarm");
+    fixture.terraform.checker.allow_degraded_on("alarm");
     ensure!(run_etcdctl(&lab, "a1", "put x y").is_err(), "etcd writes");
 
     let before = member_start_times(&lab, &THREE_HOSTS)?;
@@ -255,14 +256,14 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
         .clone()
         .with_member("config", "{ \"snapshot-count\" = \"20000\" }")
         .with_member("timeouts", "{ update = \"60s\" }");
-    scene.terraform.write_file("main.tf", &other.render())?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    fixture.terraform.write_file("main.tf", &other.render())?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("the data of the members on b1 differ"), "{refused}");
     let after = member_start_times(&lab, &THREE_HOSTS)?;
     ensure!(before["a1"] == after["a1"] && before["c1"] == after["c1"], "disturbed");
 
     let disarm = "action \"etcd_disarm_alarms\" \"all\" {\n  config {\n    cluster = etcd_cluster.main\n    corrupt = true\n  }\n}\n";
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &(configuration.render() + disarm))?;
     let replace = [
@@ -272,23 +273,23 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
         "-no-color",
         "-replace=etcd_member.this[\"b1\"]",
     ];
-    scene.terraform.run(&replace)?.ok().context("b1 replaced")?;
+    fixture.terraform.run(&replace)?.ok().context("b1 replaced")?;
     let now = member_list(&lab, "a1")?;
     ensure!(now.len() == 3 && now.iter().all(|one| one.id != b1), "{now:?}");
-    let said = invoke(&scene.terraform, "etcd_disarm_alarms.all", &[])?;
-    ensure!(said.contains("CORRUPT is disarmed"), "{said}");
-    scene.assert_healthy()?;
+    let output = invoke(&fixture.terraform, "etcd_disarm_alarms.all", &[])?;
+    ensure!(output.contains("CORRUPT is disarmed"), "{output}");
+    fixture.assert_healthy()?;
 
     // Without an agreeing majority, etcd's alarm names no member. Then no member is touched.
     raise_alarm(&lab, "a1", 0, "CORRUPT")?;
     let before = member_start_times(&lab, &THREE_HOSTS)?;
-    scene.terraform.write_file("main.tf", &(other.render() + disarm))?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    fixture.terraform.write_file("main.tf", &(other.render() + disarm))?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("no majority agrees"), "{refused}");
     ensure!(member_start_times(&lab, &THREE_HOSTS)? == before, "disturbed");
-    let said = invoke(&scene.terraform, "etcd_disarm_alarms.all", &[])?;
-    ensure!(said.contains("the whole cluster: CORRUPT is disarmed"), "{said}");
-    scene.terraform.apply()?;
-    scene.assert_healthy()?;
-    scene.terraform.destroy().map(drop)
+    let output = invoke(&fixture.terraform, "etcd_disarm_alarms.all", &[])?;
+    ensure!(output.contains("the whole cluster: CORRUPT is disarmed"), "{output}");
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy().map(drop)
 }

@@ -29,7 +29,7 @@ fn take_snapshot(lab: &Lab) -> Result<String> {
     Ok(name.trim().to_owned())
 }
 
-/// The same, and waits for its copy.
+/// Has a1 take a snapshot, waits until it is copied to the bucket, and returns its name.
 pub(crate) fn take_and_copy_snapshot(lab: &Lab) -> Result<String> {
     let name = take_snapshot(lab)?;
     eventually("the copy ends", || {
@@ -88,7 +88,8 @@ fn snapshots_are_copied_to_a_bucket() -> Result<()> {
     ensure!(run_on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
     let process = run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
 
-    // Retention by age and by count. It counts no snapshot of another cluster, from before the founding, or with a future date.
+    // Retention by age and by count. It counts no snapshot of another cluster, from before the bootstrap, or with a
+    // future date.
     store.set_fault("")?;
     let [other, old, future] =
         ["main-2-20200101", "main-20200101", "main-29990101"].map(|day| format!("{day}T000000Z-r1.db"));

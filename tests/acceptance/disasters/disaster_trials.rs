@@ -1,5 +1,5 @@
-//! Restoring and recovering, with the provider killed at a random moment: the next apply ends in what was wanted, with everything that was to
-//! be there, and never in an empty cluster or in two.
+//! Restoring and recovering, with the provider killed at a random moment: the next apply reaches the desired state with
+//! all expected data, and never ends in an empty cluster or in two.
 //!
 //!     TRIALS=30 ACCEPTANCE_SEED=1 cargo test --features acceptance --test acceptance -- the_provider_is_killed_in_disasters_and_converges --ignored --nocapture
 
@@ -23,14 +23,14 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
-/// How many moments the ordinary tests try.
+/// At how many moments the provider is killed in the ordinary tests.
 const DEFAULT_KILL_COUNT: u32 = 4;
 
 struct DisasterTrials<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
     rng: SeededRng,
-    /// A snapshot with these keys, of this revision.
+    /// The snapshot that the trials restore. It contains `snapshot_keys`.
     snapshot_file: PathBuf,
     snapshot_keys: BTreeSet<String>,
     /// How long an uninterrupted apply takes: a restore, a recovery, a snapshot.
@@ -80,7 +80,7 @@ impl<'a> DisasterTrials<'a> {
         Ok(Configuration::new(self.lab, hosts, ETCD_VERSION)?.with_member("on_destroy", hcl_string("delete_data")))
     }
 
-    /// Applies, and kills the provider at a random moment.
+    /// Applies a saved plan, and kills the provider at a random moment. `kind` is an index into `usual_apply_times`.
     fn apply_and_kill(&mut self, kind: usize) -> Result<KilledApply> {
         self.terraform
             .run(&["plan", "-input=false", "-no-color", "-out=saved.plan"])?
@@ -100,8 +100,8 @@ impl<'a> DisasterTrials<'a> {
         }
         // It may end in this very moment.
         running.kill_provider().ok();
-        let said = running.wait()?;
-        Ok((!said.success()).then_some((said, after)))
+        let output = running.wait()?;
+        Ok((!output.success()).then_some((output, after)))
     }
 
     fn written_keys_on(&self, host: &str) -> Result<BTreeSet<String>> {
@@ -114,13 +114,13 @@ impl<'a> DisasterTrials<'a> {
     }
 
     fn describe_trial(&self, what: &str, killed: &KilledApply) -> String {
-        let said = killed
+        let output = killed
             .as_ref()
-            .map(|(said, after)| format!("killed after {after:?}; it said:\n{}{}", said.stdout, said.stderr));
+            .map(|(output, after)| format!("killed after {after:?}; it said:\n{}{}", output.stdout, output.stderr));
         format!(
             "ACCEPTANCE_SEED={}: {what}, {}",
             self.rng.seed(),
-            said.unwrap_or_default()
+            output.unwrap_or_default()
         )
     }
 
@@ -243,7 +243,7 @@ fn an_interrupted_restore_converges() -> Result<()> {
 #[test]
 #[ignore = "takes half a minute for each trial: run it by name with --ignored"]
 fn the_provider_is_killed_in_disasters_and_converges() -> Result<()> {
-    let wanted: u32 = match std::env::var("TRIALS") {
+    let desired: u32 = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => 6,
     };
@@ -253,11 +253,11 @@ fn the_provider_is_killed_in_disasters_and_converges() -> Result<()> {
     let mut trials = DisasterTrials::new(&lab)?;
     let (mut killed, mut by_kind) = (0, [0; 3]);
     for round in 0.. {
-        if killed >= wanted {
+        if killed >= desired {
             break;
         }
         ensure!(
-            round < 3 * wanted + 3,
+            round < 3 * desired + 3,
             "of {round} applies only {killed} were killed in time"
         );
         let kind = (round % 3) as usize;
@@ -269,7 +269,7 @@ fn the_provider_is_killed_in_disasters_and_converges() -> Result<()> {
         let was = u32::from(was?);
         killed += was;
         by_kind[kind] += was;
-        eprintln!("{killed} of {wanted}");
+        eprintln!("{killed} of {desired}");
     }
     eprintln!(
         "killed and converged: {} restores, {} recoveries, {} snapshots",

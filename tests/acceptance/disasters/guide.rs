@@ -1,5 +1,5 @@
-//! The guide on disaster recovery, word by word: its blocks are taken out of the text and run as a reader would, with names of servers and
-//! of files for what the guide says is the reader's own.
+//! Follows the disaster recovery guide exactly. Its code blocks are extracted and run as a reader would run them, with
+//! the lab's servers and files in place of the guide's examples.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -15,7 +15,7 @@ use crate::lab_prefix;
 const GUIDE_PATH: &str = "docs/guides/disaster-recovery.md";
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
-/// A reader at night, with a cluster that is described as the README does.
+/// A user who follows the guide, with a cluster that is configured as in the README.
 struct GuideReader<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
@@ -68,12 +68,12 @@ resource "etcd_member" "this" {{
         self.terraform.write_file("cluster.tf", text)
     }
 
-    /// Runs a block of shell where Terraform is.
+    /// Runs a shell block of the guide in Terraform's working directory.
     fn run_locally(&self, block: &str) -> Result<String> {
         self.terraform.run_shell(block)?.ok().with_context(|| block.to_owned())
     }
 
-    /// Runs it on a server, as the user who comes in over SSH does.
+    /// Runs a shell block of the guide on a server, as the SSH user.
     fn run_on_server(&self, host: &str, block: &str) -> Result<String> {
         let script = format!("su admin -c {}", shell_quoted(block));
         self.lab.exec(host, &script)?.ok().with_context(|| block.to_owned())
@@ -88,7 +88,7 @@ resource "etcd_member" "this" {{
         assert_one_cluster(self.lab, hosts)
     }
 
-    /// The newest file that `ls -l snapshots` shows, as the guide has the reader look.
+    /// The path of the newest snapshot in `listing`, the output of the guide's `ls -l snapshots`.
     fn newest_snapshot(&self, listing: &str) -> Result<String> {
         let names = listing.lines().filter_map(|line| line.split_whitespace().last());
         let name = names.filter(|name| name.ends_with(".db")).max();
@@ -100,7 +100,7 @@ fn shell_quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// The guide's example of a file is the reader's.
+/// Replaces the example snapshot file in a block of the guide with `file`.
 fn with_snapshot_file(block: &str, file: &str) -> Result<String> {
     let (before, rest) = block.split_once("snapshots/").context("no file")?;
     let (_, after) = rest.split_once('"').context("no end of the file")?;
@@ -138,17 +138,17 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     reader.run_locally(&which.next_block("shell")?)?;
     which.assert_all_blocks_used()?;
 
-    // Going on from a survivor.
+    // Recovery from a survivor.
     let mut survivor = PageSection::of_page(GUIDE_PATH, "Recover from quorum loss")?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
-    let said = reader.run_on_server("a1", &survivor.next_block("shell")?)?;
-    let committed = said
+    let output = reader.run_on_server("a1", &survivor.next_block("shell")?)?;
+    let committed = output
         .trim()
         .rsplit(' ')
         .next()
         .and_then(|number| number.parse::<u64>().ok());
-    ensure!(committed.is_some_and(|number| number > 5), "{said}");
+    ensure!(committed.is_some_and(|number| number > 5), "{output}");
     reader.write_cluster(&survivor.next_block("terraform")?)?;
     reader.run_locally(&survivor.next_block("shell")?)?;
     let second = reader.assert_healthy_with_key(&["a1"], "kept", "one")?;

@@ -1,4 +1,5 @@
-//! All machines of a cluster are installed again. It is never founded a second time, and the ways that the refusal names lead out.
+//! All machines of a cluster are reinstalled. The cluster is never bootstrapped a second time, and each remedy that the
+//! refusal names works.
 
 use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -30,7 +31,7 @@ fn assert_refused_as_lost(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
     Ok(())
 }
 
-/// No run comes between the founding and the loss, so the state still says `prepared`.
+/// No run comes between the bootstrap and the loss, so the state still has the phase `prepared`.
 #[test]
 fn new_machines_do_not_bootstrap_the_cluster_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-all"))
@@ -107,7 +108,7 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
     assert_no_leftovers(&lab)
 }
 
-/// A machine is set back to an image from before its member's first start, which has the founding permit.
+/// A machine is set back to an image from before its member's first start, which has the bootstrap permit.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_image_with_the_permit_does_not_bootstrap_the_cluster_again() -> Result<()> {

@@ -1,4 +1,4 @@
-//! The majority of a cluster's servers is gone for good: it goes on from what one member has.
+//! The majority of a cluster's servers is lost for good, and the cluster is recovered from the data of one member.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -19,15 +19,16 @@ use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, i
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const HOSTS_AFTER_RECOVERY: [&str; 3] = ["a1", "a2", "b2"];
-/// Has etcd write nothing into its database before it has to.
+/// etcd options that delay commits to the database file for as long as possible.
 const DELAYED_COMMIT_CONFIG: &str = "{ \"backend-batch-interval\" = \"600s\", \"backend-batch-limit\" = \"1000000\" }";
 
-/// Has a server forget that it was one of a cluster.
+/// A script that removes a cluster's services and files from a server.
 pub(crate) const WIPE_CLUSTER_SCRIPT: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
     systemctl disable --now etcd-main etcd-hosts@main.path; userdel etcd-main; rm -rf /var/lib/etcd /etc/etcd /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
      systemctl daemon-reload; sed -i '/^# BEGIN etcd cluster/,/^# END etcd cluster/d' /etc/hosts";
 
-/// `recovery` from `survivor` without `lost`, in the words that it takes.
+/// The HCL value of `recovery` from `survivor` without the members `lost`, with the required `accept_data_loss`
+/// sentence.
 pub(crate) fn recovery_hcl(survivor: &str, lost: &[&str]) -> String {
     let names: Vec<String> = lost.iter().map(|name| hcl_string(name)).collect();
     let words = format!(
@@ -42,12 +43,12 @@ pub(crate) fn recovery_hcl(survivor: &str, lost: &[&str]) -> String {
     )
 }
 
-/// Wants the cluster to be complained of in these words.
-fn assert_cluster_error(complaints: &[ErrorDiagnostic], words: &str) -> Result<()> {
-    let said = complaints
+/// Checks that one of the errors is on `etcd_cluster.main` and contains `words`.
+fn assert_cluster_error(errors: &[ErrorDiagnostic], words: &str) -> Result<()> {
+    let output = errors
         .iter()
         .any(|one| one.address == "etcd_cluster.main" && one.text.contains(words));
-    ensure!(said, "nobody says {words:?}: {complaints:#?}");
+    ensure!(output, "nobody says {words:?}: {errors:#?}");
     Ok(())
 }
 
@@ -61,13 +62,13 @@ fn local_written_keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
         .collect())
 }
 
-/// Whether anything that was written is in the member's database, or all of it in its log alone.
+/// Whether the test's writes have reached the member's database file. `false` means that they are only in its WAL.
 fn writes_reached_database(lab: &Lab, host: &str) -> Result<bool> {
-    let look = "grep -qa written/1 /var/lib/etcd/main/member/snap/db";
-    Ok(lab.exec(host, look)?.success())
+    let probe = "grep -qa written/1 /var/lib/etcd/main/member/snap/db";
+    Ok(lab.exec(host, probe)?.success())
 }
 
-/// Crashes the member, so that what was written is in its log alone.
+/// Kills the member, so that the test's writes are only in its WAL.
 fn crash_member(lab: &Lab, host: &str) -> Result<()> {
     lab.exec(host, "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main")?
         .ok()?;
@@ -78,7 +79,8 @@ fn crash_member(lab: &Lab, host: &str) -> Result<()> {
     Ok(())
 }
 
-/// With `harder` access control is on, and the survivor crashes.
+/// Loses the majority of a cluster and recovers it from the survivor. If `harder` is set, access control is on and the
+/// survivor crashes.
 fn check_recovery_from_survivor(
     test: &str,
     terraform: &str,
@@ -109,14 +111,14 @@ fn check_recovery_from_survivor(
     eventually("some of it is written", || Ok(writer.acknowledged_count() > 100))?;
 
     // Nothing of it as long as there may be a quorum.
-    let wanted = of(&HOSTS_AFTER_RECOVERY)?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
-    terraform.write_file("main.tf", &(wanted.render() + also))?;
-    let complaints = terraform.apply_errors()?;
+    let desired = of(&HOSTS_AFTER_RECOVERY)?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
+    terraform.write_file("main.tf", &(desired.render() + also))?;
+    let errors = terraform.apply_errors()?;
     ensure!(
-        complaints
+        errors
             .iter()
             .any(|one| one.text.contains("is not lost") || one.text.contains("Code: recovery-lost-server-answers")),
-        "{complaints:#?}"
+        "{errors:#?}"
     );
     ensure!(assert_one_cluster(&lab, &HOSTS)? == old, "something was changed");
     writer.stop()?.assert_nothing_lost()?;
@@ -142,19 +144,19 @@ fn check_recovery_from_survivor(
 
     if extent == TestExtent::Full {
         // In other words it is not done either.
-        let careless = wanted.clone().with_cluster(
+        let careless = desired.clone().with_cluster(
             "recovery",
             "{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = \"yes\" }",
         );
         terraform.write_file("main.tf", &(careless.render() + also))?;
-        let complaints = terraform.apply_errors()?;
+        let errors = terraform.apply_errors()?;
         assert_cluster_error(
-            &complaints,
+            &errors,
             "Recover main from a1, and lose the writes that only b1, c1 had",
         )?;
     }
 
-    terraform.write_file("main.tf", &(wanted.render() + also))?;
+    terraform.write_file("main.tf", &(desired.render() + also))?;
     // A server that comes with the recovery is not ready. There is no way back from a recovery, so it has not begun.
     let token = || lab.exec("a1", "cat /etc/etcd/main/token")?.ok();
     let old_token = token()?;
@@ -168,9 +170,9 @@ fn check_recovery_from_survivor(
     })?;
     let refused = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     ensure!(!refused.success(), "{}", refused.stdout);
-    let said = refused.stdout + &refused.stderr;
-    ensure!(said.contains("This step changed nothing on any server"), "{said}");
-    ensure!(said.contains("Member b1 was only removed from the state"), "{said}");
+    let output = refused.stdout + &refused.stderr;
+    ensure!(output.contains("This step changed nothing on any server"), "{output}");
+    ensure!(output.contains("Member b1 was only removed from the state"), "{output}");
     ensure!(token()? == old_token, "the recovery has begun");
     lab.exec("b2", "systemctl stop taken")?.ok()?;
     let recovered = terraform
@@ -198,8 +200,8 @@ fn check_recovery_from_survivor(
     ensure!(aside.lines().count() == 1, "its old data is not aside: {aside}");
     for host in HOSTS_AFTER_RECOVERY {
         let state = terraform.attributes(&format!("etcd_member.this[{host:?}]"))?;
-        let seen = member_status(&lab, host)?;
-        ensure!(state["member_id"] == format!("{:x}", seen.member_id), "{state:#}");
+        let observed = member_status(&lab, host)?;
+        ensure!(state["member_id"] == format!("{:x}", observed.member_id), "{state:#}");
         ensure!(state["cluster_id"] == format!("{new:x}"), "{state:#}");
     }
 
@@ -251,7 +253,7 @@ fn a_survivor_that_crashed_is_recovered_with_its_access_control() -> Result<()> 
     check_recovery_from_survivor("quorum-crash", "1.15", "3.5.30", true, TestExtent::Full)
 }
 
-/// A survivor that crashed with all that was written in its log alone.
+/// Recovers from a survivor that crashed while all writes were only in its WAL, and checks that they are kept.
 fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
     let terraform = Terraform::new(lab, "1.15")?;
     let of = |hosts: &[&str]| -> Result<Configuration> {
@@ -278,8 +280,8 @@ fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     crash_member(lab, "a1")?;
-    let wanted = of(&["a1"])?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
-    terraform.write_file("main.tf", &wanted.render())?;
+    let desired = of(&["a1"])?.with_cluster("recovery", recovery_hcl("a1", &["b1", "c1"]));
+    terraform.write_file("main.tf", &desired.render())?;
     let begun = Instant::now();
     terraform.apply()?;
     eprintln!(
@@ -342,8 +344,8 @@ fn other_survivors_are_stopped_and_join_again() -> Result<()> {
     // A lost server that is not named prevents the recovery.
     let unnamed = Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1"]));
     terraform.write_file("main.tf", &unnamed.render())?;
-    let complaints = terraform.apply_errors()?;
-    assert_cluster_error(&complaints, "\"c1\" is removed from `servers`")?;
+    let errors = terraform.apply_errors()?;
+    assert_cluster_error(&errors, "\"c1\" is removed from `servers`")?;
     let named =
         Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1", "c1"]));
     terraform.write_file("main.tf", &named.render())?;

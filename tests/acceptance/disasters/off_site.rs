@@ -15,7 +15,7 @@ use crate::harness::terraform::Terraform;
 use crate::harness::unpacked_packages;
 use crate::lab_prefix;
 
-/// Adds so many MiB to the database, through a1.
+/// Adds `mebibytes` MiB to the database, through a1.
 pub(crate) fn fill_database(lab: &Lab, mebibytes: usize) -> Result<()> {
     run_on(lab, "a1", "head -c 786432 /dev/urandom | base64 -w 0 >/root/value")?;
     (0..mebibytes).try_for_each(|number| run_etcdctl(lab, "a1", &format!("put large/{number} </root/value")).map(drop))
@@ -186,10 +186,10 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     terraform.apply()?;
     ensure!(one.exists(), "a deleted object is taken again");
 
-    // The action deletes old snapshots in its own folder only.
+    // The action deletes old snapshots in its own directory only.
     let cluster = terraform.attributes("etcd_cluster.main")?;
-    let founded = cluster["founded_empty_at"].as_str().unwrap_or_default();
-    let old = &format!("main-{}-r1.db", founded.replace(['-', ':'], ""));
+    let bootstrapped = cluster["founded_empty_at"].as_str().unwrap_or_default();
+    let old = &format!("main-{}-r1.db", bootstrapped.replace(['-', ':'], ""));
     fs::write(store.object_path(old), "old")?;
     fs::write(store.object_path("daily").join(old), "old")?;
     terraform

@@ -1,4 +1,5 @@
-//! Members that can't start, and a state from before a recovery: each message's advice leads to a healthy cluster with its data.
+//! Members that can't start, and a state from before a recovery: each message's advice leads to a healthy cluster with
+//! its data.
 
 use std::fs;
 
@@ -26,8 +27,8 @@ fn recovery_hcl(survivor: &str) -> String {
 }
 
 /// The value of the `recovery` that a message shows.
-fn advised_recovery(said: &CommandResult) -> Result<String> {
-    let (_, rest) = said.output.stdout.split_once("recovery = {").context("no recovery")?;
+fn advised_recovery(output: &CommandResult) -> Result<String> {
+    let (_, rest) = output.output.stdout.split_once("recovery = {").context("no recovery")?;
     Ok(format!("{{{}}}", rest.split_once('}').context("no end")?.0))
 }
 
@@ -59,8 +60,8 @@ fn members_with_damaged_files_do_not_block_a_recovery() -> Result<()> {
         .start()?;
     let usual =
         Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", r#"{ "snapshot-count" = "10" }"#);
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &usual)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &usual)?;
+    let terraform = &fixture.terraform;
     for host in &THREE_HOSTS[1..] {
         run_on(&lab, host, &format!("cp {MEMBER_DIR}/snap/db /root/db"))?;
     }
@@ -151,8 +152,8 @@ fn the_database_of_the_only_member_is_restored() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("log-damaged"))
         .only_hosts(&["a1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let terraform = &fixture.terraform;
     run_on(
         &lab,
         "a1",
@@ -218,7 +219,7 @@ fn a_destroy_with_a_state_from_before_a_recovery_changes_nothing() -> Result<()>
 
     fs::write(&file, older_state)?;
     terraform.write_file("main.tf", &older)?;
-    // In the background, since the judge wants nothing left after a destroy.
+    // In the background, since the checker expects nothing to be left after a destroy.
     let destroyed = terraform
         .start_in_background(&["destroy", "-auto-approve", "-no-color"])?
         .wait()?
@@ -242,8 +243,8 @@ fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("corrupt-reboot"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let terraform = &fixture.terraform;
     corrupt_database_value(&lab, "b1")?;
     raise_alarm(&lab, "a1", member_id(&lab, "b1")?, "CORRUPT")?;
     run_on(&lab, "a1", "systemctl restart etcd-main")?;
@@ -259,5 +260,5 @@ fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     run_on(&lab, "a1", &step("On a1")?)?;
     terraform.run_shell(&(step("-replace")? + " -auto-approve"))?.ok()?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }

@@ -1,4 +1,4 @@
-//! A cluster is founded from a snapshot, on other servers, and no member of the old one can join it.
+//! A cluster is bootstrapped from a snapshot, on other servers, and no member of the old one can join it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ use crate::security::access::{ACCESS_CONTROL_HCL, assert_access_control_works, i
 
 const RESTORE_HOSTS: [&str; 3] = ["a2", "b2", "c1"];
 
-/// `restore` of this file.
+/// The HCL value of `restore` for this snapshot file, followed by the arguments in `more`.
 pub(crate) fn restore_hcl(file: &Path, more: &str) -> String {
     format!(
         "{{ snapshot_file = {}{more} }}",
@@ -31,7 +31,7 @@ pub(crate) fn restore_hcl(file: &Path, more: &str) -> String {
     )
 }
 
-/// The numbers of the keys that a writer wrote, as the member on this host has them at a revision, or now.
+/// The keys that a writer wrote, as the member on this host has them at `revision`, or at present for `None`.
 fn written_keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet<String>> {
     let at = revision.map_or(String::new(), |revision| format!(" --rev={revision}"));
     let text = run_etcdctl(lab, host, &format!("get --prefix --keys-only{at} written/"))?;
@@ -42,8 +42,8 @@ fn written_keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet
         .collect())
 }
 
-/// Founds a cluster on these hosts, and takes a snapshot while a client writes. Returns the snapshot, its revision, the keys at that revision, and
-/// the cluster's ID. `more`: further configuration, such as [`ACCESS_CONTROL_HCL`].
+/// Bootstraps a cluster, and takes a snapshot while a client writes. Returns the snapshot, its revision, the keys at
+/// that revision, and the cluster's ID. `more`: further configuration, such as [`ACCESS_CONTROL_HCL`].
 pub(crate) fn bootstrap_and_snapshot(
     lab: &Lab,
     terraform: &Terraform<'_>,
@@ -77,7 +77,7 @@ pub(crate) fn bootstrap_and_snapshot(
     Ok((path, revision, before, member_status(lab, "a1")?.cluster_id))
 }
 
-/// With `access` control is on in the snapshot.
+/// Restores a snapshot of a lost cluster on other servers. If `access` is set, access control is on in the snapshot.
 fn check_restore_on_other_servers(
     test: &str,
     terraform: &str,
@@ -171,7 +171,7 @@ fn check_restore_on_other_servers(
         );
     }
 
-    // After founding, the snapshot file is no longer needed.
+    // After the bootstrap, the snapshot file is no longer needed.
     fs::remove_file(&file)?;
     second.assert_empty_plan()?;
     // And members are changed as ever.
@@ -256,9 +256,9 @@ fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
         let configuration =
             Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("restore", restore_hcl(&path, ""));
         terraform.write_file("main.tf", &configuration.render())?;
-        let complaints = terraform.apply_errors()?;
+        let errors = terraform.apply_errors()?;
         crate::harness::diagnostic::ErrorDiagnostic::assert_on_attribute(
-            &complaints,
+            &errors,
             "etcd_cluster.main",
             "restore",
             &[words],
@@ -275,12 +275,12 @@ fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
         .run(&["plan", "-input=false", "-no-color", "-out=saved.plan"])?
         .ok()?;
     fs::write(&path, &whole[..whole.len() - 512])?;
-    let said = terraform.run(&["apply", "-input=false", "-no-color", "saved.plan"])?;
+    let output = terraform.run(&["apply", "-input=false", "-no-color", "saved.plan"])?;
     ensure!(
-        !said.success() && said.stderr.contains("can't be restored"),
+        !output.success() && output.stderr.contains("can't be restored"),
         "{}{}",
-        said.stdout,
-        said.stderr
+        output.stdout,
+        output.stderr
     );
     before.assert_unchanged(&lab)
 }
@@ -308,10 +308,10 @@ fn the_plan_of_a_restore_names_the_options_for_compaction() -> Result<()> {
 
     let restored = plain.with_cluster("restore", restore_hcl(&path, ""));
     terraform.write_file("main.tf", &restored.render())?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("plan", &[])?
         .expect_warning("restored-without-compaction", &[])?;
-    let lines: Vec<&str> = said
+    let lines: Vec<&str> = output
         .output
         .stdout
         .lines()

@@ -16,7 +16,8 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const BILLION: u64 = 1_000_000_000;
 const KEY_HCL: &str = "resource \"etcd_key\" \"motd\" {\n cluster = etcd_cluster.main\n key = \"motd\"\n value = \"hello\"\n depends_on = [etcd_member.this]\n}\n";
 
-/// `recovery` from `file`, with the consent to give up the cluster that the state has now.
+/// The HCL value of `recovery` for a rollback to the snapshot `file`, with the consent to give up the data of the
+/// cluster in the state.
 pub(crate) fn rollback_hcl(terraform: &Terraform<'_>, file: &str, lost: &[&str]) -> Result<String> {
     let token = terraform.attributes("etcd_cluster.main")?["token"].take();
     let token = token.as_str().context("no token")?;
@@ -36,8 +37,8 @@ pub(crate) fn save_snapshot(lab: &Lab, terraform: &Terraform<'_>, file: &str) ->
 }
 
 fn revision(lab: &Lab, host: &str) -> Result<u64> {
-    let answer: Value = serde_json::from_str(&run_etcdctl(lab, host, "get none -w json")?)?;
-    answer["header"]["revision"].as_u64().context("no revision")
+    let response: Value = serde_json::from_str(&run_etcdctl(lab, host, "get none -w json")?)?;
+    response["header"]["revision"].as_u64().context("no revision")
 }
 
 /// The command of a client that has only the files from before the rollback.
@@ -198,7 +199,7 @@ fn a_rollback_never_runs_by_accident_or_into_a_known_failure() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
-/// Kills the provider as soon as `moment` holds on `host`.
+/// Starts an apply, and kills the provider as soon as the shell condition `moment` is true on `host`.
 fn kill_provider_when(lab: &Lab, terraform: &Terraform<'_>, host: &str, moment: &str) -> Result<()> {
     let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     let wait = format!("timeout 120 sh -c 'until {moment}; do sleep 0.01; done'");

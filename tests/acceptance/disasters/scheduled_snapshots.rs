@@ -1,4 +1,5 @@
-//! Snapshots that the servers take by themselves, and a cluster that comes back from one of them when Terraform's machine is lost too.
+//! Snapshots that the servers take by themselves, and a cluster that comes back from one of them when Terraform's
+//! machine is lost too.
 
 use std::fs;
 use std::path::PathBuf;
@@ -40,7 +41,7 @@ fn revision(lab: &Lab, host: &str) -> Result<u64> {
         .context("no revision")
 }
 
-/// Writes a key and has the host take a snapshot in another second than the one before; its name.
+/// Writes a key, has the host take a snapshot in a later second than its previous one, and returns the snapshot's name.
 fn write_and_take_snapshot(lab: &Lab, host: &str, reader: &str) -> Result<String> {
     let now = revision(lab, host)? + 1;
     run_etcdctl(lab, host, &format!("put key/{now} {now}"))?;
@@ -51,17 +52,18 @@ fn write_and_take_snapshot(lab: &Lab, host: &str, reader: &str) -> Result<String
     )?;
     let newest = snapshot_files(lab, host)?.pop().context("there is none")?;
     ensure!(newest.ends_with(&format!("-r{now}.db")), "{newest} at revision {now}");
-    let said = run_on(
+    let output = run_on(
         lab,
         host,
         &format!("ETCDCTL_API=3 {reader} snapshot status {SNAPSHOT_DIR}/{newest} -w json 2>/dev/null"),
     )?;
-    let said: Value = serde_json::from_str(&said)?;
-    ensure!(said["revision"] == now, "{newest}: {said}");
+    let output: Value = serde_json::from_str(&output)?;
+    ensure!(output["revision"] == now, "{newest}: {output}");
     Ok(newest)
 }
 
-/// Has the host try, and wants it to refuse in these words and to leave the snapshots as they are.
+/// Starts the snapshot service on the host. Checks that it fails with `words`, and leaves the existing snapshots
+/// unchanged.
 fn assert_snapshot_refused(lab: &Lab, host: &str, words: &str) -> Result<()> {
     let before = snapshot_files(lab, host)?;
     ensure!(!lab.exec(host, TAKE_SNAPSHOT_COMMAND)?.success(), "{host} took one");
@@ -70,8 +72,11 @@ fn assert_snapshot_refused(lab: &Lab, host: &str, words: &str) -> Result<()> {
         host,
         "systemctl show -p ExecMainStatus --value etcd-snapshot@main.service",
     )?;
-    let said = run_on(lab, host, "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
-    ensure!(status.trim() == "75" && said.contains(words), "{host}: {status}{said}");
+    let output = run_on(lab, host, "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
+    ensure!(
+        status.trim() == "75" && output.contains(words),
+        "{host}: {status}{output}"
+    );
     ensure!(
         run_on(lab, host, &format!("ls -A1 {SNAPSHOT_DIR}"))?.lines().eq(before),
         "{host} changed its snapshots"
@@ -80,17 +85,17 @@ fn assert_snapshot_refused(lab: &Lab, host: &str, words: &str) -> Result<()> {
 }
 
 fn assert_timer_is_waiting(lab: &Lab, host: &str) -> Result<()> {
-    let said = run_on(
+    let output = run_on(
         lab,
         host,
         "systemctl show -p ActiveState -p SubState -p UnitFileState -p NextElapseUSecRealtime etcd-snapshot@main.timer",
     )?;
-    let has = |line: &str| said.lines().any(|one| one == line);
+    let has = |line: &str| output.lines().any(|one| one == line);
     ensure!(
         has("ActiveState=active") && has("SubState=waiting") && has("UnitFileState=enabled"),
-        "{host}: {said}"
+        "{host}: {output}"
     );
-    ensure!(!has("NextElapseUSecRealtime="), "{host}: {said}");
+    ensure!(!has("NextElapseUSecRealtime="), "{host}: {output}");
     Ok(())
 }
 
@@ -107,16 +112,16 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
     const ETCDUTL_BINARY: &str = "/opt/etcd/3.6.16/etcdutl";
     let lab = LabSpec::standard(&lab_prefix("scheduled")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = |snapshots: &str| {
+    let desired = |snapshots: &str| {
         Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, VERSION_WITH_BUMP_REVISION, snapshots)?.render())
     };
     // A fault that only the server's systemd can find is reported before the member is installed.
-    terraform.write_config_and_init(&wanted("{ schedule = \"*-02-30\" }")?)?;
-    let complaints = terraform.apply_errors()?;
+    terraform.write_config_and_init(&desired("{ schedule = \"*-02-30\" }")?)?;
+    let errors = terraform.apply_errors()?;
     for host in HOSTS {
         let address = format!("etcd_member.this[{host:?}]");
         ErrorDiagnostic::assert_on_attribute(
-            &complaints,
+            &errors,
             &address,
             "snapshots",
             &[host, "*-02-30 never comes", "This step changed nothing"],
@@ -125,7 +130,7 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
         ensure!(there.stdout.is_empty(), "{host}: {}", there.stdout);
     }
 
-    terraform.write_file("main.tf", &wanted("{ schedule = \"yearly\", keep = 2 }")?)?;
+    terraform.write_file("main.tf", &desired("{ schedule = \"yearly\", keep = 2 }")?)?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     HOSTS.iter().try_for_each(|host| assert_timer_is_waiting(&lab, host))?;
@@ -143,7 +148,7 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
 
     // Another schedule is no reason for a restart.
     let running = member_processes(&lab)?;
-    terraform.write_file("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
+    terraform.write_file("main.tf", &desired("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
     terraform.apply()?;
     for host in HOSTS {
         assert_timer_is_waiting(&lab, host)?;
@@ -176,7 +181,7 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
     terraform.assert_empty_plan()?;
     ensure!(member_processes(&lab)? == running, "etcd was restarted");
 
-    // One without a leader may be behind, and one that is stopped has nothing to say.
+    // A member without a leader may be behind, and a stopped one can't give a snapshot.
     run_on(&lab, "b1", "systemctl stop etcd-main")?;
     run_on(&lab, "c1", "systemctl stop etcd-main")?;
     assert_snapshot_refused(
@@ -185,10 +190,10 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
         "no snapshot was taken: the member does not run (etcd-main.service)",
     )?;
     assert_snapshot_refused(&lab, "a1", "no snapshot was taken: ")?;
-    let said = run_on(&lab, "a1", "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
+    let output = run_on(&lab, "a1", "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20")?;
     ensure!(
-        said.contains("knows no leader") || said.contains("no quorum confirms"),
-        "{said}"
+        output.contains("knows no leader") || output.contains("no quorum confirms"),
+        "{output}"
     );
     run_on(&lab, "b1", "systemctl start etcd-main")?;
     run_on(&lab, "c1", "systemctl start etcd-main")?;
@@ -202,11 +207,11 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
         .as_array()
         .context("no problems")?;
     for (host, why) in [("a1", ""), ("b1", "the member does not run")] {
-        let said = format!("{host}: its scheduled snapshots fail: the last run took no snapshot: {why}");
+        let output = format!("{host}: its scheduled snapshots fail: the last run took no snapshot: {why}");
         ensure!(
             problems
                 .iter()
-                .any(|one| one.as_str().is_some_and(|one| one.starts_with(&said))),
+                .any(|one| one.as_str().is_some_and(|one| one.starts_with(&output))),
             "{problems:#?}"
         );
     }
@@ -229,12 +234,13 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
             "systemctl kill -s KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main",
         )?;
     }
-    restore_by_guide(&lab, &newest, &before, &wanted)?;
+    restore_by_guide(&lab, &newest, &before, &desired)?;
     Ok(())
 }
 
-/// Follows the guide, from a machine that has nothing but the configuration and the key.
-fn restore_by_guide(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Result<String>) -> Result<()> {
+/// Restores the cluster from the snapshot `newest` as the guide describes, from a machine that has only the
+/// configuration and the key.
+fn restore_by_guide(lab: &Lab, newest: &str, before: &str, desired: &dyn Fn(&str) -> Result<String>) -> Result<()> {
     let terraform = Terraform::new(lab, "1.11")?;
     let ssh = |host: &str, command: &str| -> Result<Vec<u8>> {
         let address = lab.public_address(host)?.context("no public address")?;
@@ -282,7 +288,7 @@ fn restore_by_guide(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str)
         ensure!(keys == before, "{host} has {keys}, and {before} were in {name}");
         assert_timer_is_waiting(lab, host)?;
     }
-    terraform.write_file("main.tf", &wanted("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
+    terraform.write_file("main.tf", &desired("{ schedule = \"*-06-15 03:30\", keep = 3 }")?)?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     // Destroyed, nothing is left but the snapshots.
@@ -306,7 +312,8 @@ fn guide_cleanup_command() -> Result<String> {
     ))
 }
 
-/// Of the oldest etcd, without TLS, alone: imported as it is, and destroyed with all that it has.
+/// A single member with the oldest etcd and without TLS is imported with its snapshot settings, and destroyed with its
+/// snapshots.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
@@ -323,7 +330,8 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
                 .render(),
         )
     };
-    // The plan reports the faults that the configuration alone shows. Only the plan knows the cluster's name, and so its members' data directory.
+    // The plan reports the faults that the configuration alone shows. Only the plan knows the cluster's name, and so
+    // its members' data directory.
     let one = "etcd_member.this[\"a1\"]";
     for (wrong, address, words) in [
         (
@@ -419,7 +427,8 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     Ok(())
 }
 
-/// A learner may lack what a snapshot would then lack too. An apply makes a voter of it as soon as it has caught up, so this one is made by hand.
+/// A learner may lack data, which its snapshot would lack too. An apply promotes a learner as soon as it has caught up,
+/// so the test adds this one by hand.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_learner_takes_no_snapshot() -> Result<()> {
@@ -427,8 +436,8 @@ fn a_learner_takes_no_snapshot() -> Result<()> {
         .only_hosts(&HOSTS)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = configuration(&lab, &HOSTS, VERSION_WITH_BUMP_REVISION, "{ schedule = \"yearly\" }")?;
-    terraform.write_config_and_init(&wanted.render())?;
+    let desired = configuration(&lab, &HOSTS, VERSION_WITH_BUMP_REVISION, "{ schedule = \"yearly\" }")?;
+    terraform.write_config_and_init(&desired.render())?;
     terraform.apply()?;
     let of_c1 = |host: &str| -> Result<ListedMember> {
         let found = member_list(&lab, host)?.into_iter().find(|one| {

@@ -1,4 +1,4 @@
-//! Snapshots: taken while a client writes, in a file that etcd's own tools take for one.
+//! Snapshots that are taken while a client writes, into files that etcd's own tools accept.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,7 +18,7 @@ use crate::lab_prefix;
 
 pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// A snapshot of the cluster `main` with these arguments beside its cluster.
+/// The HCL of an `etcd_snapshot` of the cluster `main`, with these further arguments.
 pub(crate) fn snapshot_hcl(arguments: &str) -> String {
     format!(
         "resource \"etcd_snapshot\" \"main\" {{\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n{arguments}\n}}\n"
@@ -36,8 +36,8 @@ pub(crate) fn etcdutl_status(file: &Path) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-fn sorted_files(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut files: Vec<PathBuf> = fs::read_dir(folder)?
+fn sorted_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files: Vec<PathBuf> = fs::read_dir(dir)?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<_>>()?;
     files.sort();
@@ -51,11 +51,11 @@ fn check_snapshot_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&
     let configuration = Configuration::new(&lab, hosts, etcd)?.render();
     terraform.write_config_and_init(&configuration)?;
     terraform.apply()?;
-    let folder = terraform.work_dir().join("snapshots");
-    let wanted = |trigger: &str, keep: u32| {
+    let dir = terraform.work_dir().join("snapshots");
+    let desired = |trigger: &str, keep: u32| {
         let arguments = format!(
             "directory = {}\nkeep = {keep}\ntriggers = {{ number = {} }}",
-            hcl_string(&folder.display().to_string()),
+            hcl_string(&dir.display().to_string()),
             hcl_string(trigger)
         );
         configuration.clone() + &snapshot_hcl(&arguments)
@@ -65,13 +65,13 @@ fn check_snapshot_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&
     for number in 1..=3 {
         let before = writer.acknowledged_count();
         let led = leader_host(&lab, hosts)?;
-        terraform.write_file("main.tf", &wanted(&number.to_string(), 2))?;
+        terraform.write_file("main.tf", &desired(&number.to_string(), 2))?;
         let begun = Instant::now();
         terraform.apply()?;
         let taken = terraform.attributes("etcd_snapshot.main")?;
         let file = PathBuf::from(taken["file"].as_str().context("no file")?);
-        let said = etcdutl_status(&file)?;
-        ensure!(said["revision"] == taken["revision"], "{said} and {taken:#}");
+        let output = etcdutl_status(&file)?;
+        ensure!(output["revision"] == taken["revision"], "{output} and {taken:#}");
         let revision = taken["revision"].as_u64().context("no revision")?;
         ensure!(
             revision > last && revision >= before,
@@ -101,22 +101,22 @@ fn check_snapshot_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&
             begun.elapsed()
         );
     }
-    let two = sorted_files(&folder)?;
+    let two = sorted_files(&dir)?;
     ensure!(two.len() == 2, "{two:?}");
     // How many stay is no reason for another one.
-    terraform.write_file("main.tf", &wanted("3", 1))?;
+    terraform.write_file("main.tf", &desired("3", 1))?;
     terraform.apply()?;
-    ensure!(sorted_files(&folder)? == two[1..], "{:?}", sorted_files(&folder)?);
+    ensure!(sorted_files(&dir)? == two[1..], "{:?}", sorted_files(&dir)?);
     // A deleted snapshot is taken again.
     fs::remove_file(&two[1])?;
     terraform.apply()?;
-    ensure!(sorted_files(&folder)?.len() == 1, "{:?}", sorted_files(&folder)?);
+    ensure!(sorted_files(&dir)?.len() == 1, "{:?}", sorted_files(&dir)?);
     let written = writer.stop()?;
     eprintln!("{test}: {written}");
     written.assert_nothing_lost()?;
     // Destroyed with everything else, the file stays.
     terraform.destroy()?;
-    ensure!(sorted_files(&folder)?.len() == 1, "{:?}", sorted_files(&folder)?);
+    ensure!(sorted_files(&dir)?.len() == 1, "{:?}", sorted_files(&dir)?);
     let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate.backup"))?;
     let state: Value = serde_json::from_str(&state)?;
     let resources = state["resources"].as_array().context("no resources")?;
@@ -151,14 +151,14 @@ fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &["a1"], "3.7.3")?.render();
     terraform.write_config_and_init(&(configuration.clone() + &snapshot_hcl("path = \"/proc/none/main.db\"")))?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("No snapshot of the cluster main was taken") && said.contains("/proc/none"),
-        "{said}"
+        output.contains("No snapshot of the cluster main was taken") && output.contains("/proc/none"),
+        "{output}"
     );
-    // Without anybody to ask there is none either, and the one that there was stays.
+    // If no member responds, no snapshot is taken either, and the existing one stays.
     let path = terraform.work_dir().join("main.db");
-    let wanted = |trigger: &str| {
+    let desired = |trigger: &str| {
         let path = hcl_string(&path.display().to_string());
         configuration.clone()
             + &snapshot_hcl(&format!(
@@ -166,12 +166,12 @@ fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
                 hcl_string(trigger)
             ))
     };
-    terraform.write_file("main.tf", &wanted("1"))?;
+    terraform.write_file("main.tf", &desired("1"))?;
     terraform.apply()?;
     let before = fs::read(&path)?;
     lab.exec("a1", "systemctl stop etcd-main; systemctl disable etcd-main")?
         .ok()?;
-    terraform.write_file("main.tf", &wanted("2"))?;
+    terraform.write_file("main.tf", &desired("2"))?;
     // Of the snapshot alone: an apply of everything would start the member first.
     let planned = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(!planned.success(), "it was taken from nobody: {}", planned.stdout);
@@ -193,8 +193,8 @@ fn a_snapshot_is_taken_before_a_change_of_version() -> Result<()> {
         .only_hosts(&HOSTS)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = terraform.work_dir().join("snapshots");
-    let wanted = |version: &str| {
+    let dir = terraform.work_dir().join("snapshots");
+    let desired = |version: &str| {
         let configuration =
             Configuration::new(&lab, &HOSTS, version)?.with_member("version", "terraform_data.version.output");
         let action = format!(
@@ -216,18 +216,18 @@ resource "terraform_data" "version" {{
   }}
 }}
 "#,
-            hcl_string(&folder.display().to_string()),
+            hcl_string(&dir.display().to_string()),
             hcl_string(version)
         );
         Ok::<_, anyhow::Error>(configuration.render() + &action)
     };
-    terraform.write_config_and_init(&wanted("3.5.30")?)?;
+    terraform.write_config_and_init(&desired("3.5.30")?)?;
     terraform.apply()?;
-    ensure!(!folder.exists(), "taken without a reason");
-    terraform.write_file("main.tf", &wanted("3.6.16")?)?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("taking the snapshot from the member on"), "{said}");
-    let one = sorted_files(&folder)?;
+    ensure!(!dir.exists(), "taken without a reason");
+    terraform.write_file("main.tf", &desired("3.6.16")?)?;
+    let output = terraform.apply()?;
+    ensure!(output.contains("taking the snapshot from the member on"), "{output}");
+    let one = sorted_files(&dir)?;
     ensure!(one.len() == 1, "{one:?}");
     etcdutl_status(&one[0])?;
     ensure!(member_status(&lab, "a1")?.version == "3.6.16", "not upgraded");
@@ -239,20 +239,20 @@ resource "terraform_data" "version" {{
         "-no-color",
         "-invoke=action.etcd_snapshot.main",
     ];
-    let said = terraform.run(&invoke)?.ok()?;
+    let output = terraform.run(&invoke)?.ok()?;
     ensure!(
-        said.contains("revision") && said.contains("deleted the old snapshot"),
-        "{said}"
+        output.contains("revision") && output.contains("deleted the old snapshot"),
+        "{output}"
     );
     ensure!(
-        sorted_files(&folder)?.len() == 1 && sorted_files(&folder)? != one,
+        sorted_files(&dir)?.len() == 1 && sorted_files(&dir)? != one,
         "{:?}",
-        sorted_files(&folder)?
+        sorted_files(&dir)?
     );
     Ok(())
 }
 
-/// How much is written for the measurement.
+/// How many MiB are written to the database before the snapshot is measured.
 const MEASURED_DATABASE_MIB: u32 = 1024;
 
 /// The most memory that a process has had, in KiB.
@@ -262,15 +262,15 @@ fn peak_memory_kib(process: u32) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// The same by `etcdctl snapshot save` through `ssh -L`.
-fn time_etcdctl_snapshot_over_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
+/// Measures how long `etcdctl snapshot save` takes through `ssh -L`, for comparison with the provider.
+fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path) -> Result<Duration> {
     for (name, file) in [
         ("ca.crt", "client-ca.crt"),
         ("client.crt", "server.crt"),
         ("client.key", "server.key"),
     ] {
         fs::write(
-            folder.join(name),
+            dir.join(name),
             lab.read_file("a1", &format!("/etc/etcd/main/pki/{file}"))?,
         )?;
     }
@@ -290,7 +290,7 @@ fn time_etcdctl_snapshot_over_ssh(lab: &Lab, folder: &Path) -> Result<Duration> 
     let output = lab
         .controller_command("sh")
         .args(["-c", &script])
-        .current_dir(folder)
+        .current_dir(dir)
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let millis = String::from_utf8_lossy(&output.stdout).trim().parse()?;

@@ -1,4 +1,5 @@
-//! A member that was started with `--force-new-cluster` by hand. It keeps its ID and the cluster's, and has a member list of its own.
+//! A member that was started with `--force-new-cluster` by hand. It keeps its ID and the cluster's, and has a member
+//! list of its own.
 
 use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;
@@ -22,7 +23,7 @@ fn the_smaller_part_of_a_split_cluster_stays() -> Result<()> {
 
 fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS).start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let others = ["a1", "b1"];
     // Otherwise it would tell the others that they were removed, and they would end.
     for host in others {
@@ -45,14 +46,13 @@ fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> 
     lab.stop_sshd("a1")?;
     let changed =
         config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_member("config", "{ \"snapshot-count\" = \"5000\" }");
-    night.assert_refused(&changed, &["did not report the same member list", "fix that first"])?;
+    user.assert_refused(&changed, &["did not report the same member list", "fix that first"])?;
     ensure!(member_start_times(&lab, &others)? == before, "members were restarted");
 
     lab.start_sshd("a1")?;
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &config_with_short_timeouts(&lab, &THREE_HOSTS)?.render())?;
-    let plan = night.terraform.run(&["plan", "-no-color"])?.ok()?;
+    let plan = user.terraform.run(&["plan", "-no-color"])?.ok()?;
     assert_contains_all(
         &plan,
         &[
@@ -68,7 +68,7 @@ fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> 
         "c1",
         &format!("member update {id} --peer-urls=https://127.0.0.1:2380"),
     )?;
-    let plan = night
+    let plan = user
         .terraform
         .run_with_codes("plan", &[r#"-target=etcd_member.this["c1"]"#])?;
     plan.expect_warning("cluster-split", &["has c1, and", "has a1, b1."])?;
@@ -83,8 +83,8 @@ fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> 
     lab.open_ports("c1")?;
     if !given_up.contains(&"c1") {
         let hasty = config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_member("timeouts", r#"{ update = "15s" }"#);
-        night.terraform.write_file("main.tf", &hasty.render())?;
-        let alone = night
+        user.terraform.write_file("main.tf", &hasty.render())?;
+        let alone = user
             .terraform
             .run_with_codes("apply", &[r#"-target=etcd_member.this["a1"]"#])?;
         let alone = alone.expect_refusal("member-join-unreachable", &["without `-target`"])?;
@@ -94,7 +94,7 @@ fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> 
         );
         ensure!(member_list(&lab, "c1")?.len() == 1, "a learner was added");
     }
-    night.assert_apply_recovers(&config_with_short_timeouts(&lab, &THREE_HOSTS)?, &THREE_HOSTS)?;
+    user.assert_apply_recovers(&config_with_short_timeouts(&lab, &THREE_HOSTS)?, &THREE_HOSTS)?;
     THREE_HOSTS
         .iter()
         .try_for_each(|host| assert_contains_all(&run_etcdctl(&lab, host, "get part")?, &[stays]))

@@ -1,4 +1,5 @@
-//! A cluster that follows another one: from a snapshot that does not fit, or empty beside the other's snapshots.
+//! A cluster that succeeds another one: from a snapshot that does not fit, or empty on servers that have the other's
+//! snapshots.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};

@@ -39,8 +39,8 @@ fn a_learner_does_not_block_a_recovery() -> Result<()> {
         Ok(!run_etcdctl(&lab, "a1", "endpoint status -w json")?.contains("\"leader\":"))
     })?;
     run_on(&lab, "c1", "touch /run/go")?;
-    let said = CommandResult::new(apply.wait()?, "").flat_text();
-    ensure!(said.contains("Bring these servers back: b1"), "{said}");
+    let output = CommandResult::new(apply.wait()?, "").flat_text();
+    ensure!(output.contains("Bring these servers back: b1"), "{output}");
 
     let rest =
         Configuration::new(&lab, &["a1", "c1"], ETCD_VERSION)?.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
@@ -210,8 +210,8 @@ fn a_slow_restart_ends_with_the_actions_timeout() -> Result<()> {
         terraform.write_file("action.tf", &format!("action \"etcd_restart\" \"all\" {{\nconfig {{\ncluster = etcd_cluster.main\ntimeout = {time:?}\n}}\n}}\n"))?;
         terraform.run_with_codes("apply", &["-invoke=action.etcd_restart.all"])
     };
-    let said = within("8s")?.expect_refusal("action-timeout", &["raise `timeout`"])?;
-    ensure!(!said.flat_text().contains("`timeouts`"), "{said}");
+    let output = within("8s")?.expect_refusal("action-timeout", &["raise `timeout`"])?;
+    ensure!(!output.flat_text().contains("`timeouts`"), "{output}");
     eventually("the member is back", || {
         assert_has_test_key(&lab, &["a1"]).map(|()| true)
     })?;

@@ -12,7 +12,7 @@ use crate::lab_prefix;
 
 const AGE_RECIPIENT: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 
-/// Plans `text` on a cluster of one member, and wants the warning `code` exactly if it `is_due`.
+/// Plans `text` on a cluster of one member, and checks that the plan has the warning `code` if and only if `is_due`.
 fn assert_plan_warning(terraform: &Terraform<'_>, text: &str, code: &str, is_due: bool) -> Result<()> {
     terraform.write_file("main.tf", text)?;
     let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;

@@ -1,4 +1,4 @@
-//! The guide "Without Terraform", word by word, with RBAC on.
+//! Follows the guide "Without Terraform" exactly, with RBAC on.
 
 use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;

@@ -1,4 +1,4 @@
-//! A run that reaches no server says so, and claims nothing of the cluster.
+//! A run that reaches no server reports that, and makes no statement about the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn count_occurrences(text: &str, what: &str) -> usize {
     text.matches(what).count()
 }
 
-/// Without the advice against an old etcd.
+/// The number of warnings in Terraform's output, not counting the one about an old etcd version.
 fn count_warnings(text: &str) -> usize {
     count_occurrences(text, "Warning:") - count_occurrences(text, "Warning: This version of etcd")
 }
@@ -146,7 +146,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     );
     lab.exec("c1", &format!("mv {keys}.away {keys}"))?.ok()?;
 
-    // One server that was reached before refuses connections: a warning at once, and what the others say.
+    // One server that was reached before refuses connections: a warning at once, and what the others report.
     write_config_with_status(&terraform, &configuration)?;
     let begun = Instant::now();
     plan_output_and_exit_code(&terraform)?;
@@ -196,7 +196,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     Ok(())
 }
 
-/// A machine that is being created takes minutes, so an apply waits for it. It says at once for what.
+/// A new machine takes minutes to boot, so an apply waits for it. The apply logs at once what it waits for.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_logs_what_it_waits_for() -> Result<()> {

@@ -1,4 +1,4 @@
-//! Servers that are dead, or lost what they had: each in one apply, while a client writes.
+//! Servers that are dead or have lost their data. One apply handles each case, while a client writes.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -21,20 +21,20 @@ const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-
 /// The extra time that a refresh may take for an unreachable server.
 const MAX_EXTRA_REFRESH_TIME: Duration = Duration::from_secs(15);
 
-/// Applies the configuration of these servers, and wants it to succeed; how long it took, and what Terraform said.
+/// Applies the configuration, which must succeed. Returns the duration and Terraform's output.
 fn timed_apply(
-    scene: &ClusterFixture,
+    fixture: &ClusterFixture,
     configuration: &Configuration,
     arguments: &[&str],
 ) -> Result<(Duration, Output)> {
-    scene.terraform.write_file("main.tf", &configuration.render())?;
+    fixture.terraform.write_file("main.tf", &configuration.render())?;
     let begun = Instant::now();
-    let said = scene.terraform.run(&[&APPLY_ARGUMENTS, arguments].concat())?;
-    said.clone().ok()?;
-    Ok((begun.elapsed(), said))
+    let output = fixture.terraform.run(&[&APPLY_ARGUMENTS, arguments].concat())?;
+    output.clone().ok()?;
+    Ok((begun.elapsed(), output))
 }
 
-/// The ID of the member on this host, as another host's member lists it.
+/// The ID of the member `name` in the member list of the host `at`.
 fn listed_member_id(lab: &Lab, at: &str, name: &str) -> Result<u64> {
     let members = member_list(lab, at)?;
     let found = members.iter().find(|member| member.name == name);
@@ -48,17 +48,17 @@ fn a_dead_server_is_removed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-out"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
     let begun = Instant::now();
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.assert_empty_plan()?;
     let usual = begun.elapsed();
     lab.power_off("b1")?;
     writer.remove_host("b1");
 
-    // It is said, and changes nothing, within a few seconds.
+    // It is reported, and changes nothing, within a few seconds.
     let begun = Instant::now();
-    let plan = scene
+    let plan = fixture
         .terraform
         .run(&["plan", "-detailed-exitcode", "-input=false", "-no-color"])?;
     let took = begun.elapsed();
@@ -75,14 +75,14 @@ fn a_dead_server_is_removed() -> Result<()> {
     );
 
     let without = Configuration::new(&lab, &["a1", "c1"], ETCD_VERSION)?;
-    let (took, said) = timed_apply(&scene, &without, &[])?;
+    let (took, output) = timed_apply(&fixture, &without, &[])?;
     ensure!(
-        said.stdout.contains("The member's files stay on server b1"),
+        output.stdout.contains("The member's files stay on server b1"),
         "not said: {}",
-        said.stdout
+        output.stdout
     );
-    scene.member_hosts = vec!["a1", "c1"];
-    scene.assert_healthy()?;
+    fixture.member_hosts = vec!["a1", "c1"];
+    fixture.assert_healthy()?;
     let written = writer.stop()?;
     eprintln!("a dead server taken out: applied in {took:.1?}; {written}");
     written.assert_nothing_lost()?;
@@ -92,25 +92,26 @@ fn a_dead_server_is_removed() -> Result<()> {
     eventually("the removed member has stopped", || {
         Ok(!lab.exec("b1", "pgrep -x etcd")?.success())
     })?;
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
 
-    // The command of the warning takes everything away but the data, which it sets aside. Then it is a server as any other.
-    lab.exec("b1", &advised_cleanup_command(&said.stdout)?)?.ok()?;
+    // The command of the warning takes everything away but the data, which it moves aside. Then it is a server as any
+    // other.
+    lab.exec("b1", &advised_cleanup_command(&output.stdout)?)?.ok()?;
     let left = leftovers(&lab, "b1")?;
     ensure!(left.trim().is_empty(), "{left}");
-    scene.terraform.write_file(
+    fixture.terraform.write_file(
         "main.tf",
         &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render(),
     )?;
-    scene.terraform.apply()?;
+    fixture.terraform.apply()?;
     lab.exec("b1", "ls -d /var/lib/etcd/main/member.removed-*")?.ok()?;
-    scene.member_hosts = THREE_HOSTS.to_vec();
-    scene.assert_healthy()
+    fixture.member_hosts = THREE_HOSTS.to_vec();
+    fixture.assert_healthy()
 }
 
-/// The command that a warning says to run on a machine that comes back.
-pub(crate) fn advised_cleanup_command(said: &str) -> Result<String> {
-    let mut lines = said.lines().map(str::trim);
+/// Extracts from a warning the command to run on a machine that comes back.
+pub(crate) fn advised_cleanup_command(output: &str) -> Result<String> {
+    let mut lines = output.lines().map(str::trim);
     let command = lines.find(|line| line.starts_with("systemctl disable --now"));
     command.map(str::to_owned).context("no command is said")
 }
@@ -139,18 +140,18 @@ fn a_dead_server_of_five_is_replaced_at_a_distance() -> Result<()> {
     check_dead_server_replacement("dead-five-far", &FIVE_HOSTS, 50.0)
 }
 
-fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
-    let what = format!("of {} at {} ms", hosts.len(), 2.0 * one_way);
+fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way_ms: f64) -> Result<()> {
+    let what = format!("of {} at {} ms", hosts.len(), 2.0 * one_way_ms);
     let others: Vec<&str> = hosts.iter().copied().filter(|host| *host != "b1").collect();
     let mut lab = LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()?;
-    lab.set_all_link_delays(Delay::ms(one_way))?;
+    lab.set_all_link_delays(Delay::ms(one_way_ms))?;
     let (cluster, old) = {
-        let scene = ClusterFixture::bootstrap(&lab, hosts)?;
+        let fixture = ClusterFixture::bootstrap(&lab, hosts)?;
         std::fs::copy(
-            scene.terraform.work_dir().join("terraform.tfstate"),
+            fixture.terraform.work_dir().join("terraform.tfstate"),
             saved_state_path(&lab),
         )?;
-        (scene.cluster_id, listed_member_id(&lab, "a1", "b1")?)
+        (fixture.cluster_id, listed_member_id(&lab, "a1", "b1")?)
     };
     lab.power_off("b1")?;
     lab.replace_machine("b1")?;
@@ -158,18 +159,18 @@ fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way: f6
     lab.set_private_address("b1", Ipv4Addr::new(10, 0, 0, 77))?;
     lab.set_public_address("b1", Ipv4Addr::new(203, 0, 113, 77))?;
 
-    let mut scene = ClusterFixture::for_existing_cluster(&lab, hosts, cluster)?;
+    let mut fixture = ClusterFixture::for_existing_cluster(&lab, hosts, cluster)?;
     std::fs::copy(
         saved_state_path(&lab),
-        scene.terraform.work_dir().join("terraform.tfstate"),
+        fixture.terraform.work_dir().join("terraform.tfstate"),
     )?;
     let writer = Writer::start(&lab, &others)?;
     let configuration = Configuration::new(&lab, hosts, ETCD_VERSION)?;
-    scene.terraform.write_file("main.tf", &configuration.render())?;
+    fixture.terraform.write_file("main.tf", &configuration.render())?;
 
     // An unknown host key is refused, as for any new server, and nothing is changed.
-    let complaints = scene.terraform.apply_errors()?;
-    ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
+    let errors = fixture.terraform.apply_errors()?;
+    ErrorDiagnostic::assert_on_attribute(&errors, "etcd_server.b1", "resource", &["host key is not known"])?;
     ensure!(
         listed_member_id(&lab, "a1", "b1")? == old,
         "the old member was removed for a machine that is not trusted"
@@ -177,12 +178,12 @@ fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way: f6
 
     lab.trust_host_key("b1")?;
     writer.add_host("b1");
-    let (took, _) = timed_apply(&scene, &configuration, &[])?;
-    scene.member_hosts = hosts.to_vec();
-    scene.assert_healthy()?;
+    let (took, _) = timed_apply(&fixture, &configuration, &[])?;
+    fixture.member_hosts = hosts.to_vec();
+    fixture.assert_healthy()?;
     let new = listed_member_id(&lab, "a1", "b1")?;
     ensure!(new != old, "the new member has the old one's ID");
-    let state = scene.terraform.attributes("etcd_member.this[\"b1\"]")?;
+    let state = fixture.terraform.attributes("etcd_member.this[\"b1\"]")?;
     ensure!(
         state["member_id"] == format!("{new:x}"),
         "the state has {}",
@@ -198,15 +199,15 @@ fn check_dead_server_replacement(name: &str, hosts: &[&'static str], one_way: f6
     lab.replace_machine("b1")?;
     lab.power_on("b1")?;
     lab.trust_host_key("b1")?;
-    let plan = scene.terraform.run(&["plan", "-input=false", "-no-color"])?;
+    let plan = fixture.terraform.run(&["plan", "-input=false", "-no-color"])?;
     ensure!(
         plan.code == 1 && plan.stderr.contains("Error: No access to server b1"),
         "not said: {}{}",
         plan.stdout,
         plan.stderr
     );
-    let (took, _) = timed_apply(&scene, &configuration, &["-replace=etcd_server.b1"])?;
-    scene.assert_healthy()?;
+    let (took, _) = timed_apply(&fixture, &configuration, &["-replace=etcd_server.b1"])?;
+    fixture.assert_healthy()?;
     ensure!(
         listed_member_id(&lab, "a1", "b1")? != new,
         "the new member has the old one's ID"
@@ -224,7 +225,7 @@ fn saved_state_path(lab: &Lab) -> std::path::PathBuf {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-away")).start()?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let leader = leader_host(&lab, &FIVE_HOSTS)?;
     let down = if leader == "b2" { "c1" } else { "b2" };
     let goes = if leader == "a2" { "a1" } else { "a2" };
@@ -232,18 +233,18 @@ fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
     let up: Vec<&str> = FIVE_HOSTS.into_iter().filter(|host| *host != down).collect();
     let writer = Writer::start(&lab, &up)?;
     lab.power_off(down)?;
-    scene.terraform.checker.allow_degraded_on("server-unreached");
+    fixture.terraform.checker.allow_degraded_on("server-unreached");
 
     writer.remove_host(goes);
-    let (took, said) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
+    let (took, output) = timed_apply(&fixture, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
     ensure!(
-        said.stdout.contains(&format!("Server {down} was not reached")),
+        output.stdout.contains(&format!("Server {down} was not reached")),
         "not said: {}",
-        said.stdout
+        output.stdout
     );
     // Once by the plan, and once by the apply.
     let about = |line: &&str| line.starts_with("Warning:") && line.contains(down);
-    ensure!(said.stdout.lines().filter(about).count() == 2, "{}", said.stdout);
+    ensure!(output.stdout.lines().filter(about).count() == 2, "{}", output.stdout);
     let left = leftovers(&lab, goes)?;
     ensure!(left.is_empty(), "left on {goes}: {left}");
     let listed = member_list(&lab, leader)?;
@@ -254,7 +255,7 @@ fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
     eprintln!("{goes} taken out while {down} is down: applied in {took:.1?}");
 
     // The state does not claim that it was written to.
-    let plan = scene
+    let plan = fixture
         .terraform
         .run(&["plan", "-detailed-exitcode", "-input=false", "-no-color"])?;
     ensure!(
@@ -265,7 +266,7 @@ fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
 
     writer.add_host(goes);
     let five = Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?;
-    let (took, _) = timed_apply(&scene, &five, &[])?;
+    let (took, _) = timed_apply(&fixture, &five, &[])?;
     let listed = member_list(&lab, leader)?;
     ensure!(
         listed.len() == 5 && listed.iter().all(|member| !member.is_learner),
@@ -276,9 +277,9 @@ fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
     // Its own view is of four still: it has not heard of any change.
     lab.power_on(down)?;
     writer.add_host(down);
-    timed_apply(&scene, &five, &[])?;
-    scene.member_hosts = FIVE_HOSTS.to_vec();
-    scene.assert_healthy()?;
+    timed_apply(&fixture, &five, &[])?;
+    fixture.member_hosts = FIVE_HOSTS.to_vec();
+    fixture.assert_healthy()?;
     ensure!(
         names_in_hosts_file(&lab, down)?.len() == 5,
         "{down} does not have its view"
@@ -294,16 +295,16 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-quorum"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     lab.exec("b1", "systemctl stop etcd-main")?.ok()?;
     let before = member_list(&lab, "a1")?;
     let two = Configuration::new(&lab, &["a1", "b1"], ETCD_VERSION)?;
-    scene.terraform.write_file("main.tf", &two.render())?;
-    let said = scene
+    fixture.terraform.write_file("main.tf", &two.render())?;
+    let output = fixture
         .terraform
         .run(&[&APPLY_ARGUMENTS[..], &["-refresh=false"]].concat())?;
-    ensure!(!said.success(), "it was allowed: {}", said.stdout);
-    let words = said
+    ensure!(!output.success(), "it was allowed: {}", output.stdout);
+    let words = output
         .stderr
         .split_whitespace()
         .filter(|word| *word != "│")
@@ -326,10 +327,10 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     // With the member that was stopped back it goes.
     lab.exec("b1", "systemctl start etcd-main")?.ok()?;
     eventually("b1 is back", || Ok(assert_one_cluster(&lab, &THREE_HOSTS).is_ok()))?;
-    scene.terraform.apply()?;
+    fixture.terraform.apply()?;
     ClusterFixture {
         member_hosts: vec!["a1", "b1"],
-        ..scene
+        ..fixture
     }
     .assert_healthy()
 }
@@ -338,7 +339,7 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-data")).start()?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
 
     let old = listed_member_id(&lab, "a1", "b1")?;
@@ -348,8 +349,8 @@ fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> R
         "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main",
     )?
     .ok()?;
-    let (took, _) = timed_apply(&scene, &three, &[])?;
-    scene.assert_healthy()?;
+    let (took, _) = timed_apply(&fixture, &three, &[])?;
+    fixture.assert_healthy()?;
     ensure!(
         listed_member_id(&lab, "a1", "b1")? != old,
         "b1 came back under its ID, without its data"
@@ -364,9 +365,9 @@ fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> R
     eventually("etcd adds a learner", || Ok(run_etcdctl(&lab, "a1", add).is_ok()))?;
     writer.add_host("b2");
     let four = ["a1", "b1", "b2", "c1"];
-    let (took, _) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
-    scene.member_hosts = four.to_vec();
-    scene.assert_healthy()?;
+    let (took, _) = timed_apply(&fixture, &Configuration::new(&lab, &four, ETCD_VERSION)?, &[])?;
+    fixture.member_hosts = four.to_vec();
+    fixture.assert_healthy()?;
     let written = writer.stop()?;
     eprintln!("a learner that was left behind: applied in {took:.1?}; {written}");
     written.assert_nothing_lost()?;
@@ -374,8 +375,8 @@ fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> R
     let writer = Writer::start(&lab, &four)?;
     let old = listed_member_id(&lab, "a1", "b1")?;
     let replace = ["-replace=etcd_member.this[\"b1\"]"];
-    let (took, _) = timed_apply(&scene, &Configuration::new(&lab, &four, ETCD_VERSION)?, &replace)?;
-    scene.assert_healthy()?;
+    let (took, _) = timed_apply(&fixture, &Configuration::new(&lab, &four, ETCD_VERSION)?, &replace)?;
+    fixture.assert_healthy()?;
     ensure!(listed_member_id(&lab, "a1", "b1")? != old, "b1 was not replaced");
     let written = writer.stop()?;
     eprintln!("replaced on demand: applied in {took:.1?}; {written}");
@@ -388,22 +389,22 @@ fn the_last_member_is_not_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-last"))
         .only_hosts(&["a1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    let said = scene
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let output = fixture
         .terraform
         .run(&[&APPLY_ARGUMENTS[..], &["-replace=etcd_member.this[\"a1\"]"]].concat())?;
-    ensure!(!said.success(), "it was replaced: {}", said.stdout);
-    ensure!(said.stderr.contains("Member a1 can't leave"), "{}", said.stderr);
-    scene.assert_healthy()
+    ensure!(!output.success(), "it was replaced: {}", output.stdout);
+    ensure!(output.stderr.contains("Member a1 can't leave"), "{}", output.stderr);
+    fixture.assert_healthy()
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_whole_cluster_is_destroyed_without_member_removals() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-all")).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let begun = Instant::now();
-    scene.terraform.destroy()?;
+    fixture.terraform.destroy()?;
     let took = begun.elapsed();
     for host in FIVE_HOSTS {
         let left = leftovers(&lab, host)?;
@@ -412,7 +413,7 @@ fn a_whole_cluster_is_destroyed_without_member_removals() -> Result<()> {
             host,
             "journalctl -u etcd-main -o cat --no-pager | grep -c 'removed member\\|applied a configuration change'",
         )?;
-        // Each member's founding has one for each member; a removal would be one more.
+        // The bootstrap logs one for each member on each member; a removal would be one more.
         ensure!(!log.stdout.trim().is_empty(), "no log on {host}");
         let removed = lab.exec(
             host,
@@ -422,20 +423,20 @@ fn a_whole_cluster_is_destroyed_without_member_removals() -> Result<()> {
     }
     eprintln!("five destroyed in {took:.1?}");
 
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     lab.power_off("b2")?;
     let begun = Instant::now();
-    let said = scene.terraform.destroy()?;
+    let output = fixture.terraform.destroy()?;
     eprintln!("five destroyed, of which one was dead, in {:.1?}", begun.elapsed());
-    ensure!(said.contains("The member's files stay on server b2"), "{said}");
+    ensure!(output.contains("The member's files stay on server b2"), "{output}");
     for host in ["a1", "a2", "b1", "c1"] {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
 
-    let scene = ClusterFixture::bootstrap(&lab, &["a1", "a2", "b1", "c1"])?;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1", "a2", "b1", "c1"])?;
     let begun = Instant::now();
-    scene
+    fixture
         .terraform
         .run(&[
             "destroy",

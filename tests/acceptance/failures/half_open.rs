@@ -1,4 +1,4 @@
-//! A NAT forgets its connections: both ends go on believing in them, and what they send goes nowhere.
+//! A NAT forgets its connections: both ends still consider them open, and their packets are dropped.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -43,24 +43,27 @@ fn config_without_reconnect(lab: &Lab, retries: Option<u8>) -> Result<Configurat
     })
 }
 
-/// Whether the member on this host has not heard of its leader for some seconds: a linearizable read needs it.
+/// Whether the member on this host has not heard from its leader for some seconds. The test is a linearizable read,
+/// which needs the leader.
 fn has_lost_leader(lab: &Lab, host: &str) -> bool {
     run_etcdctl(lab, host, "--command-timeout=5s get one").is_err()
 }
 
-/// Has the NAT in front of `follower` forget its connections while `leads` leads, and waits until that one is without its leader.
+/// Makes the member on `leads` the leader, has the NAT in front of `follower` forget its connections, and waits until
+/// the follower has lost its leader.
 fn cut_follower_off(lab: &Lab, follower: &str, leads: &str) -> Result<()> {
     move_leader_to(lab, &THREE_HOSTS, leads)?;
     lab.forget_connections(&lab.spec().site_of(follower)?)?;
     eventually("the follower falls silent", || Ok(has_lost_leader(lab, follower)))
 }
 
-/// How long the member on `a1`, a follower, is without a leader after the NAT in front of it has forgotten its connections.
-fn measure_leaderless_time(lab: &Lab, patience: Duration) -> Result<Duration> {
+/// How long the member on `a1`, a follower, is without a leader after the NAT in front of it has forgotten its
+/// connections.
+fn measure_leaderless_time(lab: &Lab, timeout: Duration) -> Result<Duration> {
     let writer = Writer::start(lab, &THREE_HOSTS)?;
     let begun = Instant::now();
     cut_follower_off(lab, "a1", "b1")?;
-    wait_until("a1 has a leader again", patience, || {
+    wait_until("a1 has a leader again", timeout, || {
         Ok(run_etcdctl(lab, "a1", "get one").is_ok())
     })?;
     let took = begun.elapsed();
@@ -70,13 +73,14 @@ fn measure_leaderless_time(lab: &Lab, patience: Duration) -> Result<Duration> {
     Ok(took)
 }
 
-/// A joining etcd asks a1 first, whose member list is old.
+/// A joining etcd queries a1 first, whose member list is outdated.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     let four = ["a1", "b1", "b2", "c1"];
     let lab = LabSpec::standard(&lab_prefix("lagging")).only_hosts(&four).start()?;
-    let mut scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
+    let mut fixture =
+        ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
     move_leader_to(&lab, &THREE_HOSTS, "b1")?;
     let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
     // etcd changes its list only after its peers were connected for some seconds.
@@ -94,10 +98,10 @@ fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
         run_etcdctl(&lab, "b1", add).map(|_| true)
     })?;
     let grown = Configuration::new(&lab, &four, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, "false");
-    scene.terraform.write_file("main.tf", &grown.render())?;
-    scene.terraform.apply()?;
-    scene.member_hosts = four.to_vec();
-    scene.assert_healthy()
+    fixture.terraform.write_file("main.tf", &grown.render())?;
+    fixture.terraform.apply()?;
+    fixture.member_hosts = four.to_vec();
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -108,7 +112,7 @@ fn silent_connections_time_out_sooner() -> Result<()> {
         .start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
     let before = tcp_retries2(&lab, "a1")?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, Some(5))?)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, Some(5))?)?;
     for host in THREE_HOSTS {
         ensure!(
             tcp_retries2(&lab, host)? == "5",
@@ -117,23 +121,23 @@ fn silent_connections_time_out_sooner() -> Result<()> {
         );
         ensure!(lab.read_file(host, SYSCTL_FILE)?.contains("tcp_retries2 = 5"));
     }
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     measure_leaderless_time(&lab, Duration::from_secs(60))?;
 
-    // By hand: the plan shows it, and an apply mends it, without a restart.
+    // By hand: the plan shows it, and an apply repairs it, without a restart.
     let started = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
     lab.exec("b1", "echo 9 >/proc/sys/net/ipv4/tcp_retries2")?.ok()?;
-    let plan = scene.terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+    let plan = fixture.terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(plan.contains("tcp_retries2") && plan.contains("9 -> 5"), "{plan}");
-    scene.terraform.apply()?;
+    fixture.terraform.apply()?;
     ensure!(tcp_retries2(&lab, "b1")? == "5");
 
     // Back to what it was.
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &config_without_reconnect(&lab, None)?.render())?;
-    scene.terraform.apply()?;
-    scene.assert_healthy()?;
+    fixture.terraform.apply()?;
+    fixture.assert_healthy()?;
     for host in THREE_HOSTS {
         ensure!(
             tcp_retries2(&lab, host)? == before,
@@ -147,8 +151,9 @@ fn silent_connections_time_out_sooner() -> Result<()> {
         "a member was restarted"
     );
 
-    // With Linux's own patience it would be a minute and a half before the member is well again. An apply that waits for a member has every server do
-    // this. (Except a1, which still sends separate requests to the peers that it had lost.)
+    // With Linux's own timeout it would be a minute and a half before the member is well again. An apply that waits for
+    // a member has every server do this. (Except a1, which still sends separate requests to the peers that it had
+    // lost.)
     cut_follower_off(&lab, "b1", "c1")?;
     let mut closed = 0;
     wait_until("b1 has a leader again", Duration::from_secs(45), || {
@@ -162,19 +167,19 @@ fn silent_connections_time_out_sooner() -> Result<()> {
         Ok(!has_lost_leader(&lab, "b1"))
     })?;
     ensure!(closed > 0, "nothing was closed");
-    scene.assert_healthy()?;
+    fixture.assert_healthy()?;
     ensure!(
         crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)? == started,
         "a member was restarted"
     );
 
     // And when the members go.
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &config_without_reconnect(&lab, Some(6))?.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.apply()?;
     ensure!(tcp_retries2(&lab, "a1")? == "6");
-    scene.terraform.destroy()?;
+    fixture.terraform.destroy()?;
     for host in THREE_HOSTS {
         ensure!(
             tcp_retries2(&lab, host)? == before,
@@ -193,16 +198,16 @@ fn ports_from_b1_to_c1(lab: &Lab) -> Result<BTreeSet<String>> {
     Ok(lab.exec("b1", list)?.ok()?.lines().map(str::to_owned).collect())
 }
 
-/// Drops c1's data on the streams that b1 opened, as if c1 had closed them during a cut. b1 sends nothing on them, so it notices no loss, and c1
-/// answers the kernel's probes.
+/// Drops c1's data on the streams that b1 opened, as if c1 had closed them during a cut. b1 sends nothing on them, so
+/// it notices no loss, and c1 responds to the kernel's probes.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn silent_streams_are_dialed_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("silent-in"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
-    scene.assert_healthy()?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
+    fixture.assert_healthy()?;
     let started = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
     let healthy = lab.exec("b1", CLOSE_STALE_CONNECTIONS_SCRIPT)?.ok()?;
     ensure!(healthy.is_empty(), "closed on a healthy member: {healthy}");
@@ -229,12 +234,13 @@ fn silent_streams_are_dialed_again() -> Result<()> {
         crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)? == started,
         "a member was restarted"
     );
-    scene.assert_healthy()?;
-    scene.terraform.destroy().map(drop)
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy().map(drop)
 }
 
-/// The NAT in front of a member that has just been restarted forgets its connections: the rolling change waits for what is silent, closes it, and goes
-/// on. Linux alone would keep a member waiting for longer than the change has patience.
+/// The NAT in front of a member that has just restarted forgets its connections. The rolling change waits for the
+/// silent connections, closes them, and continues. Linux alone would keep a member waiting for longer than the change's
+/// timeout.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rolling_change_continues_after_connections_fell_silent() -> Result<()> {
@@ -242,9 +248,9 @@ fn a_rolling_change_continues_after_connections_fell_silent() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
-    // Those of SSH are forgotten too, and seen to be lost after three answers that are owed.
+    // Those of SSH are forgotten too, and detected as lost after three missed responses.
     let good = config_without_reconnect(&lab, None)?.with_ssh("keep_alive", hcl_string("3s"));
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &good)?;
     move_leader_to(&lab, &THREE_HOSTS, "c1")?;
     let before = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
@@ -253,10 +259,11 @@ fn a_rolling_change_continues_after_connections_fell_silent() -> Result<()> {
         .clone()
         .with_member("config", "{ \"snapshot-count\" = \"20000\" }")
         .with_member("timeouts", "{ update = \"80s\" }");
-    scene.terraform.write_file("main.tf", &other.render())?;
-    let mut running = scene
-        .terraform
-        .start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+    fixture.terraform.write_file("main.tf", &other.render())?;
+    let mut running =
+        fixture
+            .terraform
+            .start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     let began = Instant::now();
     eventually("b1 is restarted and back", || {
         Ok(
@@ -277,6 +284,6 @@ fn a_rolling_change_continues_after_connections_fell_silent() -> Result<()> {
     let written = writer.stop()?;
     eprintln!("{written}");
     written.assert_nothing_lost()?;
-    scene.assert_healthy()?;
-    scene.terraform.destroy().map(drop)
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy().map(drop)
 }

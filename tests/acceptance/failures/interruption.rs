@@ -1,4 +1,4 @@
-//! An apply that is interrupted anywhere is carried on by the next one.
+//! An apply that is interrupted at any point is completed by the next one.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-/// Of a saved plan, so that every moment falls into the changes themselves.
+/// The arguments that apply a saved plan, so that every interruption falls into the changes themselves.
 const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-input=false", "-no-color", "saved.plan"];
 const PLAN_ARGUMENTS: [&str; 5] = ["plan", "-input=false", "-no-color", "-refresh=false", "-out=saved.plan"];
 // The resources were just read, so skip the refresh.
@@ -25,7 +25,8 @@ const DESTROY_ARGUMENTS: [&str; 5] = [
     "-no-color",
     "-refresh=false",
 ];
-/// At how many moments it is interrupted without `TRIALS`: one in each of so many equal parts of an apply.
+/// The number of interruptions if `TRIALS` is not set. An apply is divided into that many equal parts, with one
+/// interruption in each.
 const DEFAULT_INTERRUPTION_COUNT: u32 = 2;
 
 /// An apply of a saved plan that was interrupted.
@@ -34,8 +35,8 @@ struct InterruptedApply {
     interrupted_after: Duration,
 }
 
-/// Runs an apply and interrupts it at `fraction` of the time that it takes, `whole`; an apply that is over by then says how long it
-/// really takes, and another one is interrupted.
+/// Runs an apply, and interrupts it at `fraction` of its expected duration `whole`. If the apply ends sooner, corrects
+/// `whole` and tries again.
 fn interrupt_apply(
     lab: &Lab,
     terraform: &Terraform,
@@ -66,7 +67,7 @@ fn interrupt_apply(
     }
 }
 
-/// Interrupts applies at all [`Moments`]; each time the next apply has to end in one cluster.
+/// Interrupts applies at moments spread over their duration. Each time, the next apply has to end in one cluster.
 fn check_interrupted_applies_converge(
     name: &str,
     interrupt: impl Fn(&Lab, &mut BackgroundTerraform) -> Result<()>,
@@ -89,15 +90,15 @@ fn check_interrupted_applies_converge(
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => DEFAULT_INTERRUPTION_COUNT,
     };
-    let mut chance = SeededRng::new();
-    let seed = chance.seed();
+    let mut rng = SeededRng::new();
+    let seed = rng.seed();
     eprintln!("{name}: ACCEPTANCE_SEED={seed}, an apply takes {whole:?}");
     let (mut tried, mut cut_short) = (0, 0);
     // An apply may not notice an interruption. If none did, all parts get further tries.
     while tried < moments || (cut_short == 0 && tried < 3 * moments) {
         let part = tried % moments;
         tried += 1;
-        let fraction = (f64::from(part) + chance.fraction()) / f64::from(moments);
+        let fraction = (f64::from(part) + rng.fraction()) / f64::from(moments);
         let begun = Instant::now();
         let InterruptedApply {
             output,
@@ -153,11 +154,11 @@ fn ctrl_c_ends_an_apply_within_ten_seconds_and_saves_the_state() -> Result<()> {
     ensure!(!running.has_ended()?, "the apply ended before it could be interrupted");
     running.interrupt()?;
     let pressed = Instant::now();
-    let said = running.wait()?;
+    let output = running.wait()?;
     let took = pressed.elapsed();
     eprintln!("Ctrl-C: it ended after {took:.1?}");
     ensure!(took < Duration::from_secs(10), "it took {took:?}");
-    ensure!(!said.success(), "it was not interrupted");
+    ensure!(!output.success(), "it was not interrupted");
     let resources = terraform.state()?["values"]["root_module"]["resources"]
         .as_array()
         .map_or(0, Vec::len);

@@ -1,5 +1,6 @@
-//! A cluster's random life: changes, with faults at random moments. After each step the faults heal, and one more apply has to converge or to
-//! refuse with a code. The judge looks at each such apply, and all that clients saw has to be linearizable.
+//! A randomized test of a cluster's life: changes, with faults at random moments. After each step the faults heal, and
+//! one more apply has to converge or to refuse with a code. The cluster checker runs after each such apply, and the
+//! clients' history has to be linearizable.
 
 mod change;
 mod desired;
@@ -25,13 +26,14 @@ use history::History;
 /// How long a cluster may take to serve again by itself.
 const SELF_HEAL_TIMEOUT: Duration = Duration::from_secs(180);
 const CUT_OFF_CODE: &str = "member-cut-off";
-/// The refusals of changes that need two applies.
+/// The codes of the refusals of changes that need two applies.
 const TWO_APPLIES_CODES: [&str; 3] = [
     "changes-need-two-applies",
     "member-restart-before-join",
     "member-join-version-mismatch",
 ];
-/// No step damages data or goes back to an older state, so these findings are false. The disturbed apply has no log with codes.
+/// Codes that must not appear, since no step damages data or returns to an older state. The apply with the fault has no
+/// log with codes, so it is checked for [`FALSE_ALARM_TEXTS`].
 const FALSE_ALARM_CODES: [&str; 4] = ["data-differs", "members-differ", "older-state-", "unknown-voters"];
 const FALSE_ALARM_TEXTS: [&str; 2] = ["hold different data", "may be older than the cluster"];
 
@@ -49,12 +51,13 @@ fn a_random_life_converges_and_is_linearizable() -> Result<()> {
     run_random_life(SeededRng::new(), steps)
 }
 
-/// All that chance decides for one step. It is drawn beforehand, so that a seed gives the same steps on a machine of any speed.
+/// The random choices of one step. They are drawn beforehand, so that a seed gives the same steps on a machine of any
+/// speed.
 #[derive(Debug)]
 struct Step {
     changes: Vec<Change>,
     fault: Option<Fault>,
-    /// From the start of the apply to the fault. If the apply ends sooner, the fault comes then.
+    /// The time from the start of the apply to the fault. If the apply ends sooner, the fault comes then.
     fault_delay: Duration,
     fault_duration: Duration,
 }
@@ -65,25 +68,25 @@ struct ClusterLife<'a> {
     desired: DesiredCluster,
     snapshot: Option<Snapshot>,
     history: History,
-    /// For histories and snapshots. It stays if the trial fails.
+    /// The directory for histories and snapshots. It is kept if the trial fails.
     artifacts_dir: PathBuf,
 }
 
-fn run_random_life(mut chance: SeededRng, steps: usize) -> Result<()> {
-    let seed = chance.seed();
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("life-{seed}-{steps}"));
-    std::fs::create_dir_all(&folder)?;
-    let file_system = chance.choose(&[FileSystem::Ext4, FileSystem::Xfs]);
+fn run_random_life(mut rng: SeededRng, steps: usize) -> Result<()> {
+    let seed = rng.seed();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("life-{seed}-{steps}"));
+    std::fs::create_dir_all(&dir)?;
+    let file_system = rng.choose(&[FileSystem::Ext4, FileSystem::Xfs]);
     let ports = [22, 2379, 2380, 2382].map(|port| (port, port));
     let lab = LabSpec::standard(&lab_prefix(&format!("life-{}-{steps}", seed % 1000)))
         .only_hosts(&HOSTS[..4])
         .with_host(HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&ports))
         .with_disk_on_all(file_system.context("no file system")?)
         .start()?;
-    let mut life = ClusterLife::bootstrap(&lab, DesiredCluster::initial(&mut chance), &folder)?;
+    let mut life = ClusterLife::bootstrap(&lab, DesiredCluster::initial(&mut rng), &dir)?;
     let mut told = vec![format!("{file_system:?}, {:?}", life.desired)];
     let lived = (1..=steps).try_for_each(|number| {
-        let step = life.random_step(&mut chance);
+        let step = life.random_step(&mut rng);
         told.push(format!("{number}. {step:.1?}"));
         let began = Instant::now();
         let refusals = life.run_step(&step)?;
@@ -95,40 +98,41 @@ fn run_random_life(mut chance: SeededRng, steps: usize) -> Result<()> {
     });
     let ended = lived.and_then(|()| life.check_history_and_destroy());
     ended.with_context(|| {
-        let (told, folder, journals) = (told.join("\n"), folder.display(), debug_logs(&lab, &Vec::from_iter(life.desired.hosts)));
-        format!("{journals}\n{told}\nThe histories are in {folder}. To repeat: ACCEPTANCE_SEED={seed} TRIALS={steps} tests/slow life")
+        let (told, dir, journals) = (told.join("\n"), dir.display(), debug_logs(&lab, &Vec::from_iter(life.desired.hosts)));
+        format!("{journals}\n{told}\nThe histories are in {dir}. To repeat: ACCEPTANCE_SEED={seed} TRIALS={steps} tests/slow life")
     })?;
-    Ok(std::fs::remove_dir_all(folder)?)
+    Ok(std::fs::remove_dir_all(dir)?)
 }
 
 impl<'a> ClusterLife<'a> {
-    fn bootstrap(lab: &'a Lab, desired: DesiredCluster, folder: &Path) -> Result<Self> {
+    fn bootstrap(lab: &'a Lab, desired: DesiredCluster, dir: &Path) -> Result<Self> {
         HOSTS.iter().try_for_each(|host| fault::mount_data_volume(lab, host))?;
         let terraform = Terraform::new(lab, "1.15")?;
         terraform.checker.allow_degraded_on(CUT_OFF_CODE);
         terraform.converge(&desired.render(lab)?)?;
         Ok(Self {
-            history: History::start_recording(lab, folder, 0, &desired.hosts)?,
+            history: History::start_recording(lab, dir, 0, &desired.hosts)?,
             lab,
             terraform,
             desired,
             snapshot: None,
-            artifacts_dir: folder.to_owned(),
+            artifacts_dir: dir.to_owned(),
         })
     }
 
-    fn random_step(&self, chance: &mut SeededRng) -> Step {
-        let changes = Change::random_changes(chance, &self.desired, self.snapshot.is_some());
+    fn random_step(&self, rng: &mut SeededRng) -> Step {
+        let changes = Change::random_changes(rng, &self.desired, self.snapshot.is_some());
         let takes: Duration = changes.iter().map(|change| change.estimated_duration()).sum();
         Step {
-            fault: Fault::random(chance, &self.desired.hosts, &changes),
-            fault_delay: takes.mul_f64(chance.fraction()),
-            fault_duration: Duration::from_secs_f64(1.0 + 9.0 * chance.fraction()),
+            fault: Fault::random(rng, &self.desired.hosts, &changes),
+            fault_delay: takes.mul_f64(rng.fraction()),
+            fault_duration: Duration::from_secs_f64(1.0 + 9.0 * rng.fraction()),
             changes,
         }
     }
 
-    /// Returns the codes with which applies were refused after the fault had healed.
+    /// Runs one step with its changes and its fault. Returns the codes with which applies were refused after the fault
+    /// had healed.
     fn run_step(&mut self, step: &Step) -> Result<Vec<String>> {
         let before = (
             self.desired.version_index,
@@ -153,7 +157,8 @@ impl<'a> ClusterLife<'a> {
         Ok(refusals)
     }
 
-    /// Applies a new version or link beside a change of the members. If that is refused, follows the advice: the members first.
+    /// Applies a new version or link beside a change of the members. If that is refused, follows the advice: the
+    /// members first.
     fn apply_in_advised_order(&mut self, before: (usize, bool, Option<&'static str>)) -> Result<Vec<String>> {
         let together = self.apply()?;
         if together.output.success() {
@@ -165,7 +170,7 @@ impl<'a> ClusterLife<'a> {
                 .any(|code| together.error_codes.contains(*code)),
             "{together}"
         );
-        let wanted = (
+        let desired = (
             self.desired.version_index,
             self.desired.allow_downgrade,
             self.desired.outbound_only_host,
@@ -181,7 +186,7 @@ impl<'a> ClusterLife<'a> {
             self.desired.version_index,
             self.desired.allow_downgrade,
             self.desired.outbound_only_host,
-        ) = wanted;
+        ) = desired;
         self.terraform.write_file("main.tf", &self.desired.render(self.lab)?)?;
         Ok(together.error_codes.into_iter().collect())
     }
@@ -190,7 +195,7 @@ impl<'a> ClusterLife<'a> {
         reject_false_alarms(self.terraform.run_with_codes("apply", &[])?)
     }
 
-    /// Returns what the disturbed apply said.
+    /// Runs an apply, injects the fault and heals it. Returns the output of the apply.
     fn apply_with_fault(&self, step: &Step, fault: Fault) -> Result<String> {
         let apply = [
             "apply",
@@ -214,11 +219,12 @@ impl<'a> ClusterLife<'a> {
             !FALSE_ALARM_TEXTS.iter().any(|text| said.contains(text)),
             "a false alarm: {said}"
         );
-        // Until Linux gives the old connections up, a member may hear its leader and not be heard. No plan can see that.
+        // Until Linux gives the old connections up, a member may hear its leader and not be heard. No plan can see
+        // that.
         if matches!(fault, Fault::NatForgets(_)) && output.success() {
             self.await_all_members().context(said.clone())?;
         }
-        // A cluster that is being founded needs the rest of its apply.
+        // A cluster that is being bootstrapped needs the rest of its apply.
         if step.changes != [Change::Restore] {
             let before = self.history.acknowledged_writes();
             let writes = || Ok(self.history.acknowledged_writes() > before);
@@ -227,7 +233,8 @@ impl<'a> ClusterLife<'a> {
         Ok(said)
     }
 
-    /// Only a fault may lead to a refusal. The life has to go on after it, so the next apply has to succeed.
+    /// Applies until the plan is empty, and returns the codes of refusals. `may_refuse` allows one refusal, which only
+    /// a fault may cause. The next apply then has to succeed.
     fn converge(&self, may_refuse: bool) -> Result<Vec<String>> {
         let mut applied = self.apply()?;
         let mut refusals = Vec::new();
@@ -237,7 +244,7 @@ impl<'a> ClusterLife<'a> {
             refusals.extend(applied.error_codes);
             applied = self.apply()?;
         }
-        // A NAT's loss has not healed until Linux gives the old connections up. The judge did not look then.
+        // A NAT's loss has not healed until Linux gives the old connections up. The checker did not run then.
         if applied.expect_success()?.warning_codes.contains(CUT_OFF_CODE) {
             self.await_all_members()?;
             let again = self.apply()?.expect_success()?;
@@ -269,11 +276,11 @@ fn all_errors_have_codes(failed: &CommandResult) -> bool {
     !failed.error_codes.is_empty() && !failed.error_codes.contains("none")
 }
 
-fn reject_false_alarms(said: CommandResult) -> Result<CommandResult> {
+fn reject_false_alarms(output: CommandResult) -> Result<CommandResult> {
     let is_alarm = |code: &String| FALSE_ALARM_CODES.iter().any(|alarm| code.contains(alarm));
     ensure!(
-        !said.error_codes.iter().chain(&said.warning_codes).any(is_alarm),
-        "a false alarm: {said}"
+        !output.error_codes.iter().chain(&output.warning_codes).any(is_alarm),
+        "a false alarm: {output}"
     );
-    Ok(said)
+    Ok(output)
 }

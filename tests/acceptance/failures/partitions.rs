@@ -1,5 +1,5 @@
-//! A site is cut off in the middle of a change, from the others and from who runs Terraform, while a client writes. The apply waits or
-//! says what it can't reach, and after the cut the next one ends in what was wanted.
+//! While a client writes, a site is cut off from the other sites and from Terraform in the middle of a change. The
+//! apply waits or reports what it can't reach, and after the cut the next apply reaches the desired state.
 
 mod change;
 mod teardown;
@@ -28,35 +28,35 @@ fn lab_with_latency(name: &str) -> Result<Lab> {
     Ok(lab)
 }
 
-/// Whether a member has another process than before.
-fn any_member_restarted(scene: &ClusterFixture<'_>) -> Result<impl FnMut(&Lab) -> Result<bool> + use<>> {
-    let hosts: Vec<String> = scene.member_hosts.iter().map(|host| (*host).to_owned()).collect();
+/// Returns a condition that is true once any member's process has been restarted.
+fn any_member_restarted(fixture: &ClusterFixture<'_>) -> Result<impl FnMut(&Lab) -> Result<bool> + use<>> {
+    let hosts: Vec<String> = fixture.member_hosts.iter().map(|host| (*host).to_owned()).collect();
     let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
-    let before = member_start_times(scene.lab, &names)?;
+    let before = member_start_times(fixture.lab, &names)?;
     Ok(move |lab: &Lab| {
         let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
         Ok(member_start_times(lab, &names)? != before)
     })
 }
 
-/// Whether the member list has another length than before.
+/// Returns a condition that is true once the member list no longer has `count` members.
 fn member_count_differs_from(count: usize) -> impl FnMut(&Lab) -> Result<bool> {
     move |lab| Ok(member_list(lab, "a1").is_ok_and(|members| members.len() != count))
 }
 
-/// A change for which members restart one after the other, and which needs all of them.
+/// Cuts site B off during a change that restarts the members one after the other, and needs all of them.
 fn check_cut_during_rolling_change(
     name: &str,
     what: &'static str,
     applies: u32,
     from: &str,
-    wanted: impl Fn(&Lab) -> Result<Configuration>,
+    desired: impl Fn(&Lab) -> Result<Configuration>,
 ) -> Result<()> {
     let lab = lab_with_latency(name)?;
-    let scene =
+    let fixture =
         ClusterFixture::bootstrap_with_config(&lab, &FIVE_HOSTS, &Configuration::new(&lab, &FIVE_HOSTS, from)?)?;
-    let begun = any_member_restarted(&scene)?;
-    let mut change = PartitionedChange::new(scene, what, wanted(&lab)?, &FIVE_HOSTS);
+    let begun = any_member_restarted(&fixture)?;
+    let mut change = PartitionedChange::new(fixture, what, desired(&lab)?, &FIVE_HOSTS);
     (change.keeps_quorum, change.needs_all_sites, change.apply_count) = (true, true, applies);
     change.apply_with_cut(begun)
 }
@@ -93,9 +93,9 @@ fn a_cut_during_a_ca_rotation_converges() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_three_become_five_converges() -> Result<()> {
     let lab = lab_with_latency("cut-grow")?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     let mut change = PartitionedChange::new(
-        scene,
+        fixture,
         "three become five",
         Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?,
         &FIVE_HOSTS,
@@ -109,9 +109,9 @@ fn a_cut_while_three_become_five_converges() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_five_become_three_converges() -> Result<()> {
     let lab = lab_with_latency("cut-shrink")?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     PartitionedChange::new(
-        scene,
+        fixture,
         "five become three",
         Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?,
         &THREE_HOSTS,
@@ -123,15 +123,15 @@ fn a_cut_while_five_become_three_converges() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_a_dead_server_is_removed_converges() -> Result<()> {
     let lab = lab_with_latency("cut-dead")?;
-    let mut scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let mut fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     lab.power_off("c1")?;
-    scene.member_hosts.retain(|host| *host != "c1");
+    fixture.member_hosts.retain(|host| *host != "c1");
     let hosts = ["a1", "a2", "b1", "b2"];
     // Looking for the lock again and again would miss one that is held for a moment.
     watch_key(&lab, "a1", "terraform-provider-etcd/main/lock", "/run/lock-seen")?;
     let begun = |lab: &Lab| Ok(lab.read_file("a1", "/run/lock-seen")?.contains("PUT"));
     PartitionedChange::new(
-        scene,
+        fixture,
         "a dead server taken out",
         Configuration::new(&lab, &hosts, ETCD_VERSION)?,
         &hosts,
@@ -149,34 +149,35 @@ fn delay_site_b(lab: &Lab) -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_addresses_move_converges() -> Result<()> {
     let lab = lab_with_latency("cut-move")?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let mut moved = Lab::attach(lab.prefix())?;
     moved.set_public_address("b1", [203, 0, 113, 29].into())?;
     moved.set_public_address("c1", [203, 0, 113, 39].into())?;
     delay_site_b(&moved)?;
-    let scene = ClusterFixture { lab: &moved, ..scene };
-    let wanted = Configuration::new(&moved, &FIVE_HOSTS, ETCD_VERSION)?;
-    let mut change = PartitionedChange::new(scene, "two public addresses", wanted, &FIVE_HOSTS);
+    let fixture = ClusterFixture { lab: &moved, ..fixture };
+    let desired = Configuration::new(&moved, &FIVE_HOSTS, ETCD_VERSION)?;
+    let mut change = PartitionedChange::new(fixture, "two public addresses", desired, &FIVE_HOSTS);
     (change.keeps_quorum, change.needs_all_sites) = (true, true);
     let has =
         |lab: &Lab, host: &str| Ok::<_, anyhow::Error>(lab.read_file(host, "/etc/hosts")?.contains("203.0.113.39"));
     change.apply_with_cut(|lab| Ok(has(lab, "a1")? && !has(lab, "b2")?))
 }
 
-/// Three configurations were edited, and another member was stopped, without which those that are not cut off are no quorum.
+/// Three configuration files were edited, and another member was stopped. Without that member, those that are not cut
+/// off are no quorum.
 #[test]
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_drift_is_repaired_converges() -> Result<()> {
     let lab = lab_with_latency("cut-drift")?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     for host in ["a1", "b1", "b2"] {
         let edit = "sed -i 's/^heartbeat-interval: .*/heartbeat-interval: 150/' /etc/etcd/main/etcd.yaml";
         lab.exec(host, edit)?.ok()?;
     }
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
-    let begun = any_member_restarted(&scene)?;
+    let begun = any_member_restarted(&fixture)?;
     let mut change = PartitionedChange::new(
-        scene,
+        fixture,
         "drift",
         Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?,
         &FIVE_HOSTS,
@@ -194,15 +195,15 @@ fn a_cut_while_drift_is_repaired_converges() -> Result<()> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_certificates_are_reissued_converges() -> Result<()> {
     let lab = lab_with_latency("cut-renew")?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
-    age_peer_certificates(&scene)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    age_peer_certificates(&fixture)?;
     let (old, processes) = (
         pki_file_checksums(&lab, &FIVE_HOSTS, "peer.crt")?,
         member_start_times(&lab, &FIVE_HOSTS)?,
     );
     delay_site_b(&lab)?;
     let mut change = PartitionedChange::new(
-        scene,
+        fixture,
         "certificates that end soon",
         Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?,
         &FIVE_HOSTS,
@@ -238,22 +239,22 @@ fn a_cut_during_an_adoption_converges() -> Result<()> {
         &terraform.work_dir(),
     )?;
     let ids = member_list(&lab, "a1")?.into_iter().map(|one| one.id).collect();
-    let wanted = plain::adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::HandWrittenTls)?;
+    let desired = plain::adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::HandWrittenTls)?;
     let imports = plain::import_blocks(&lab, &THREE_HOSTS, PlainSetup::HandWrittenTls, false)?;
-    terraform.write_config_and_init(&(wanted.render() + &imports))?;
-    let scene = ClusterFixture {
+    terraform.write_config_and_init(&(desired.render() + &imports))?;
+    let fixture = ClusterFixture {
         lab: &lab,
         terraform,
         cluster_id: assert_one_cluster(&lab, &THREE_HOSTS)?,
         member_hosts: THREE_HOSTS.to_vec(),
     };
-    let mut change = PartitionedChange::new(scene, "a plain cluster adopted", wanted, &THREE_HOSTS);
+    let mut change = PartitionedChange::new(fixture, "a plain cluster adopted", desired, &THREE_HOSTS);
     (change.extra_hcl, change.keeps_quorum, change.needs_all_sites) = (imports, true, true);
     // The first one is being handed over.
     change.apply_with_cut(|lab| {
         let handed = |host: &&str| {
             lab.exec(host, "test -e /etc/etcd/main/adopted-from")
-                .is_ok_and(|said| said.success())
+                .is_ok_and(|output| output.success())
         };
         Ok(THREE_HOSTS.iter().any(handed))
     })?;

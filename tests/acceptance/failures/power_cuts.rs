@@ -13,7 +13,7 @@ use crate::harness::observe::{
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
-/// The quorum needs both, so neither file system can hide the other's losses.
+/// Two hosts with different file systems. The quorum needs both, so neither file system can hide the other's losses.
 const HOSTS: [&str; 2] = ["a1", "b1"];
 const OLD_VERSION: &str = "3.5.30";
 const NEW_VERSION: &str = "3.6.16";
@@ -29,14 +29,14 @@ pub(crate) fn power_cycle_all(lab: &Lab) -> Result<()> {
     lab.power_on_together(&lab.hosts())
 }
 
-/// Has the disks hold everything so far, as they do some time after an apply.
+/// Syncs the disks of all hosts, as the kernel does some time after an apply.
 pub(crate) fn sync_all_disks(lab: &Lab) -> Result<()> {
     lab.hosts()
         .into_iter()
         .try_for_each(|host| run_on(lab, host, "sync -f /").map(drop))
 }
 
-/// Waits until these members are one cluster, and returns its ID. Nothing but their servers may have started them.
+/// Waits until the members on these hosts form one cluster without an apply, and returns its ID.
 pub(crate) fn wait_for_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     let mut id = 0;
     wait_until("the cluster comes back", Duration::from_secs(120), || {
@@ -46,7 +46,7 @@ pub(crate) fn wait_for_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     Ok(id)
 }
 
-/// The cluster comes back from a cut by itself, with its last write, and a plan finds everything as the apply left it.
+/// Cuts the power, and checks that the cluster comes back by itself with its last write, and that a plan is empty.
 fn assert_survives_power_cut(lab: &Lab, terraform: &Terraform) -> Result<()> {
     let id = member_status(lab, "a1")?.cluster_id;
     run_etcdctl(lab, "a1", "put last write")?;
@@ -100,8 +100,8 @@ fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
     let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;
     let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, OLD_VERSION)?)?;
     sync_all_disks(&lab)?;
-    let folder = cache_dir().join("etcd/3.7.3").display().to_string();
-    let uploaded = format!("{{ upload = {} }}", hcl_string(&folder));
+    let dir = cache_dir().join("etcd/3.7.3").display().to_string();
+    let uploaded = format!("{{ upload = {} }}", hcl_string(&dir));
     for (version, binary) in [(NEW_VERSION, archive.binary_argument()?), ("3.7.3", uploaded)] {
         let upgraded = Configuration::new(&lab, &HOSTS, version)?.with_member("binary", binary);
         terraform.write_file("main.tf", &upgraded.render())?;
@@ -149,7 +149,8 @@ fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
     )
 }
 
-/// Releases that synced nothing have left such files. Each round damages all servers, so no member is left to ask.
+/// Releases that synced nothing have left empty and truncated files. Each round damages all servers, so no member can
+/// be queried.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {

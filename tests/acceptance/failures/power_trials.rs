@@ -1,5 +1,5 @@
-//! Trials: all servers lose their power at a random moment of a change, while a client writes. A cluster that was up comes back without Terraform,
-//! one apply ends the change, and nothing that was acknowledged is lost.
+//! Trials: all servers lose their power at a random moment of a change, while a client writes. A cluster that was up
+//! comes back without Terraform, one apply ends the change, and nothing that was acknowledged is lost.
 //!
 //!     TRIALS=30 ACCEPTANCE_SEED=1 tests/slow power-cuts
 
@@ -21,10 +21,10 @@ const ALL_HOSTS: [&str; 4] = ["a1", "a2", "b1", "b2"];
 const INITIAL_HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const OLD_VERSION: &str = "3.5.30";
 const NEW_VERSION: &str = "3.6.16";
-/// Both authorities trusted, certificates issued by the new one, the old one forgotten.
+/// The applies of a CA rotation: trust both CAs, issue certificates from the new one, and drop the old one.
 const CA_ROTATION_APPLIES: u32 = 3;
 
-/// Each cluster goes through these, in this order. Each change keeps the earlier ones.
+/// The changes that each cluster goes through, in this order. Each change keeps the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Bootstrap,
@@ -53,7 +53,8 @@ impl Change {
         }
     }
 
-    /// The members that have to come back without Terraform. A member that is half added, or half moved behind a link, needs the apply.
+    /// The members that have to come back without Terraform. A member that is half added, or half moved behind a link,
+    /// needs the apply.
     fn self_recovering_hosts(self) -> &'static [&'static str] {
         match self {
             Self::Bootstrap => &[],
@@ -95,12 +96,7 @@ impl PowerCutTrial<'_> {
     }
 
     /// Cuts the power in this change, and returns an estimate of how long its apply takes without a cut.
-    fn run_change_with_power_cut(
-        &mut self,
-        change: Change,
-        chance: &mut SeededRng,
-        usual: Duration,
-    ) -> Result<Duration> {
+    fn run_change_with_power_cut(&mut self, change: Change, rng: &mut SeededRng, usual: Duration) -> Result<Duration> {
         self.terraform.write_config_and_init(&self.configuration(change)?)?;
         let writer = self
             .cluster_id
@@ -111,10 +107,10 @@ impl PowerCutTrial<'_> {
         } else {
             1
         };
-        let before = (chance.fraction() * f64::from(steps)) as u32;
+        let before = (rng.fraction() * f64::from(steps)) as u32;
         self.apply_repeatedly(before, writer.as_ref())?;
 
-        let (after, finished) = self.apply_and_cut_power(usual.mul_f64(chance.fraction()))?;
+        let (after, finished) = self.apply_and_cut_power(usual.mul_f64(rng.fraction()))?;
         let when = if finished { "right after" } else { "in" };
         eprintln!("{change:?}: cut {when} its apply, at {after:.2?}");
         let survivors = if finished {
@@ -127,7 +123,8 @@ impl PowerCutTrial<'_> {
                 .context("without Terraform")?;
         }
         let begun = Instant::now();
-        // If the cut apply had ended its step of a rotation, this is the next one, and the last apply has nothing to do.
+        // If the cut apply had ended its step of a rotation, this is the next one, and the last apply has nothing to
+        // do.
         self.apply_repeatedly(1, writer.as_ref())?;
         let rest = begun.elapsed();
         self.apply_repeatedly(steps - before - 1, writer.as_ref())?;
@@ -158,7 +155,8 @@ impl PowerCutTrial<'_> {
         Ok(())
     }
 
-    /// Cuts the power after this time, or when the apply ends. Returns when that was, and whether the apply had ended.
+    /// Starts an apply, and cuts the power after `moment` or when the apply ends. Returns the time of the cut, and
+    /// whether the apply had ended.
     fn apply_and_cut_power(&self, moment: Duration) -> Result<(Duration, bool)> {
         let plan = ["plan", "-input=false", "-no-color", "-out=saved.plan"];
         self.terraform.run(&plan)?.ok()?;
@@ -178,7 +176,8 @@ impl PowerCutTrial<'_> {
             running.kill_provider().ok();
             running.wait()?;
         }
-        // A service may fail until the next apply: the guard refuses a member whose first start was cut. The lab reports that as an error.
+        // A service may fail until the next apply: the guard refuses a member whose first start was cut. The lab
+        // reports that as an error.
         for host in ALL_HOSTS {
             self.lab.power_on(host).ok();
             self.lab.ssh("admin", host, "true")?.ok()?;
@@ -196,17 +195,17 @@ impl PowerCutTrial<'_> {
 #[test]
 #[ignore = "takes a minute for each trial: tests/slow power-cuts"]
 fn the_power_is_cut_in_changes_and_no_write_is_lost() -> Result<()> {
-    let wanted = match std::env::var("TRIALS") {
+    let desired = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => CHANGES.len(),
     };
-    let mut chance = SeededRng::new();
-    let seed = chance.seed();
+    let mut rng = SeededRng::new();
+    let seed = rng.seed();
     eprintln!("ACCEPTANCE_SEED={seed}");
     let mut usual = [Duration::from_secs(15); CHANGES.len()];
     let file_systems = [FileSystem::Xfs, FileSystem::Ext4].into_iter().cycle();
-    for (made, file_system) in (0..wanted).step_by(CHANGES.len()).zip(file_systems) {
-        eprintln!("{made} of {wanted} done; a new cluster on {file_system:?}");
+    for (made, file_system) in (0..desired).step_by(CHANGES.len()).zip(file_systems) {
+        eprintln!("{made} of {desired} done; a new cluster on {file_system:?}");
         let lab = LabSpec::standard(&lab_prefix("power"))
             .only_hosts(&ALL_HOSTS)
             .with_disk_on_all(file_system)
@@ -217,7 +216,7 @@ fn the_power_is_cut_in_changes_and_no_write_is_lost() -> Result<()> {
             archive_server: FileServer::start(&lab, "a1", NEW_VERSION)?,
             cluster_id: None,
         };
-        for (change, usual) in CHANGES.into_iter().zip(&mut usual).take(wanted - made) {
+        for (change, usual) in CHANGES.into_iter().zip(&mut usual).take(desired - made) {
             let what = || {
                 format!(
                     "ACCEPTANCE_SEED={seed}: {change:?} on {file_system:?}\n{}",
@@ -225,7 +224,7 @@ fn the_power_is_cut_in_changes_and_no_write_is_lost() -> Result<()> {
                 )
             };
             *usual = trial
-                .run_change_with_power_cut(change, &mut chance, *usual)
+                .run_change_with_power_cut(change, &mut rng, *usual)
                 .with_context(what)?;
         }
     }

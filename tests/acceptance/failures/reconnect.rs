@@ -1,4 +1,5 @@
-//! The service that closes a member's silent connections: what it heals, what it spares, and servers on which it can't work.
+//! The service that closes a member's silent connections: what it heals, what it spares, and servers on which it can't
+//! work.
 
 use std::time::{Duration, Instant};
 
@@ -20,21 +21,21 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const RECONNECT_UNIT: &str = "etcd-reconnect@main.service";
 pub(crate) const RECONNECT_ATTRIBUTE: &str = "close_silent_connections";
 const NOT_CLOSED_CODE: &str = "silent-connections-not-closed";
-/// Without the service, a member needs longer than this.
+/// The time within which a member has to reconnect. Without the service, it needs longer.
 pub(crate) const MAX_RECONNECT_TIME: Duration = Duration::from_secs(60);
 
 /// Has the NAT of the host's site forget its connections. Returns the time until `write` succeeds.
 pub(crate) fn time_recovery_from_nat_loss(
     lab: &Lab,
     host: &str,
-    patience: Duration,
+    timeout: Duration,
     write: impl Fn() -> Result<String>,
 ) -> Result<Duration> {
     eventually("the member accepts writes", || write().map(|_| true))?;
     lab.forget_connections(&lab.spec().site_of(host)?)?;
     let began = Instant::now();
     ensure!(write().is_err(), "the NAT of {host} has forgotten nothing");
-    wait_until("the member accepts writes again", patience, || write().map(|_| true))?;
+    wait_until("the member accepts writes again", timeout, || write().map(|_| true))?;
     Ok(began.elapsed())
 }
 
@@ -91,7 +92,7 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
         .with_system("a1", System::OpenRc)
         .start()?;
     lab.apply_quirk("a1", HostQuirk::Busybox)?;
-    let scene = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     move_leader_to(&lab, &HOSTS, "a1")?;
     assert_member_reconnects(&lab, "a1")?;
@@ -99,8 +100,8 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
     move_leader_to(&lab, &HOSTS, "b1")?;
     assert_member_reconnects(&lab, "a1")?;
     writer.stop()?.assert_nothing_lost()?;
-    scene.terraform.assert_empty_plan()?;
-    scene.terraform.destroy()?;
+    fixture.terraform.assert_empty_plan()?;
+    fixture.terraform.destroy()?;
     assert_no_leftovers(&lab)
 }
 
@@ -143,7 +144,8 @@ fn a_member_reconnects_over_ipv6() -> Result<()> {
     Ok(())
 }
 
-/// For each connection of a1 that this filter of `ss` selects: how many bytes it has sent, and for how many ms it has received nothing.
+/// For each connection of a1 that this filter of `ss` selects: how many bytes it has sent, and for how many ms it has
+/// received nothing.
 fn connection_counters(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
     let text = run_on(lab, "a1", &format!("ss -HtniO state established '{filter}'"))?;
     let number = |line: &str, key: &str| {
@@ -156,7 +158,8 @@ fn connection_counters(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
     Ok(each.collect())
 }
 
-/// Longer than the limit of 7 s and two rounds of the service.
+/// How long a connection has to be idle before the service has surely examined it: longer than the limit of 7 s plus
+/// two rounds of the service.
 const IDLE_OBSERVATION_MS: u64 = 12_000;
 
 #[test]
@@ -207,7 +210,7 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     lab.mount_slow_disk("c1", "/var/lib/etcd", 100_000)?;
     let configuration =
         Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?.with_member("config", SHORT_LOG_CONFIG);
-    let scene =
+    let fixture =
         ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &configuration.with_cluster("election_timeout", "1000"))?;
     move_leader_to(&lab, &HOSTS, "a1")?;
     run_on(&lab, "c1", "systemctl stop etcd-main")?;
@@ -230,7 +233,8 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     let frozen = FrozenDisk(&lab);
     run_on(&lab, "c1", "fsfreeze --freeze /var/lib/etcd")?;
     run_on(&lab, "a1", "tc qdisc del dev eth0 root")?;
-    // The probes of the closed window come ever more seldom. An apply that waits meanwhile runs its own script on both servers.
+    // The probes of the closed window come ever more seldom. An apply that waits meanwhile runs its own script on both
+    // servers.
     let mut idle = Some(0);
     eventually("the transfer has been idle for long, or is gone", || {
         run_on(&lab, "a1", CLOSE_STALE_CONNECTIONS_SCRIPT)?;
@@ -240,10 +244,10 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     })?;
     ensure!(idle.is_some(), "the transfer was cut");
     drop(frozen);
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
-/// An `ss` that closes nothing, as on a kernel without `INET_DIAG_DESTROY`.
+/// A script that installs an `ss` that closes nothing, as on a kernel without `INET_DIAG_DESTROY`.
 const INSTALL_BROKEN_SS_SCRIPT: &str =
     "printf '#!/bin/sh\\n[ \"$1\" = -K ] || exec /bin/ss \"$@\"\\n' >/usr/local/sbin/ss; chmod 755 /usr/local/sbin/ss";
 
@@ -259,11 +263,11 @@ fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> R
     let terraform = crate::harness::terraform::Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&configuration.render())?;
     let advice = ["not closed on a1", "iproute2", "tcp_retries2", RECONNECT_ATTRIBUTE];
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_warning(NOT_CLOSED_CODE, &advice)?
         .flat_text();
-    ensure!(said.matches("not closed on a1").count() == 1, "{said}");
+    ensure!(output.matches("not closed on a1").count() == 1, "{output}");
     run_on(&lab, "a1", "mv /bin/hidden /bin/ss")?;
     move_leader_to(&lab, &HOSTS, "c1")?;
     assert_member_reconnects(&lab, "a1")?;

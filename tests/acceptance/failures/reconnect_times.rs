@@ -17,7 +17,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1200);
 const SITE_PAIRS: [(&str, &str); 3] = [("A", "B"), ("A", "C"), ("B", "C")];
 
-/// Runs a case with the switch on and off, at the same time and in two labs.
+/// Runs `case` with `close_silent_connections` on and off, at the same time in two labs, and prints both results.
 pub(crate) fn run_with_and_without_service(case: impl Fn(&str) -> Result<String> + Sync) -> Result<()> {
     let [on, off] = std::thread::scope(|scope| {
         let threads = ["true", "false"].map(|switch| scope.spawn(|| case(switch)));

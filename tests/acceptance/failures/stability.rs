@@ -1,5 +1,6 @@
-//! Three sites that are 150 ms from each other, under load for half an hour: with etcd's own timing, and with the one that follows from the
-//! measured round trips, on a clean line and on one that jitters and loses packets. Both at once, in labs of their own.
+//! Three sites that are 150 ms from each other, under load for half an hour: with etcd's own timing, and with the one
+//! that follows from the measured round trips, on a clean line and on one that jitters and loses packets. Both at once,
+//! in labs of their own.
 //!
 //!     STABILITY_MINUTES=30 cargo test --features acceptance --test acceptance -- stability:: --ignored --nocapture
 
@@ -16,10 +17,11 @@ use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const DEFAULT_MINUTES: u64 = 30;
-/// Each writes through every member, a write at a time: a round trip or two of 150 ms each.
+/// The number of writers. Each writes through every member, one write at a time, which takes one or two round trips of
+/// 150 ms.
 const WRITER_COUNT: usize = 2;
 
-/// The term of all members: every election raises it.
+/// The highest raft term among the members. Every election raises it.
 fn highest_raft_term(lab: &Lab) -> Result<u64> {
     let mut terms = Vec::new();
     for host in THREE_HOSTS {
@@ -30,7 +32,7 @@ fn highest_raft_term(lab: &Lab) -> Result<u64> {
     terms.iter().copied().max().context("no members")
 }
 
-/// How often a leader was elected in that time.
+/// Runs a cluster under load for `lasts`, with `line` between its sites, and returns the number of elections.
 fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duration) -> Result<u64> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(75.0))?;
@@ -40,8 +42,8 @@ fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: D
             .with_cluster("heartbeat_interval", heartbeat.to_string())
             .with_cluster("election_timeout", election.to_string());
     }
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &configuration)?;
-    let cluster = scene.terraform.attributes("etcd_cluster.main")?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &configuration)?;
+    let cluster = fixture.terraform.attributes("etcd_cluster.main")?;
     lab.set_all_link_delays(line)?;
     let before = highest_raft_term(&lab)?;
     let writers: Vec<Writer> = (0..WRITER_COUNT)
@@ -67,7 +69,7 @@ fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: D
     }
     text += &format!(", {acknowledged} writes, none lost, longest pause {pause:.1?}");
     eprintln!("{text}");
-    ensure!(assert_one_cluster(&lab, &THREE_HOSTS)? == scene.cluster_id);
+    ensure!(assert_one_cluster(&lab, &THREE_HOSTS)? == fixture.cluster_id);
     Ok(after - before)
 }
 

@@ -1,5 +1,6 @@
-//! Trials: a change of a running cluster whose provider is killed at a random moment, while a client writes all the time. The next
-//! apply ends in what was wanted, a plan after it finds nothing to do, and nothing that was acknowledged is lost.
+//! Trials: a change of a running cluster whose provider is killed at a random moment, while a client writes all the
+//! time. The next apply reaches the desired state, a plan after it finds nothing to do, and nothing that was
+//! acknowledged is lost.
 //!
 //!     TRIALS=100 ACCEPTANCE_SEED=1 cargo test --features acceptance --test acceptance -- the_provider_is_killed_in_changes_and_no_write_is_lost --ignored --nocapture
 //!
@@ -25,7 +26,7 @@ const ALL_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.3"];
 /// How many trials there are without `TRIALS`: one each of the changes that take least time.
 const DEFAULT_TRIAL_COUNT: usize = 4;
-/// Both authorities trusted, certificates issued by the new one, the old one forgotten.
+/// The applies of a CA rotation: trust both CAs, issue certificates from the new one, and drop the old one.
 const CA_ROTATION_APPLIES: u32 = 3;
 /// An election takes up to two seconds, and a client's failover one more. A pause this long means a lost quorum.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
@@ -35,25 +36,25 @@ const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 enum Change {
     /// Another option, for which every member is restarted.
     ChangeOption,
-    /// Three become five.
+    /// The cluster grows from three members to five.
     Grow,
     /// A member whose data is lost.
     WipeMember,
-    /// Five become three.
+    /// The cluster shrinks from five members to three.
     Shrink,
     /// The next minor version of etcd.
     Upgrade,
     /// A machine that is gone for good, and another server in its place.
     ReplaceServer,
-    /// Other authorities, in three applies.
+    /// The CAs are rotated, in three applies.
     RotateCas,
     /// Other public addresses of two servers.
     MoveAddresses,
     /// Edited configurations, and a stopped service.
     RepairDrift,
-    /// Certificates that end soon.
+    /// Certificates that expire soon are renewed.
     RenewCertificates,
-    /// Other ports of all that no router forwards them to.
+    /// The ports change on every server that does not depend on a router's port forwarding.
     ChangePorts,
 }
 
@@ -99,14 +100,14 @@ struct TrialStats {
     full_apply_time: Option<Duration>,
 }
 
-/// The cluster that all is tried on.
+/// The cluster on which the trials run, with its current settings and the results so far.
 struct KillTrials<'a> {
     fixture: ClusterFixture<'a>,
     rng: SeededRng,
     version_index: usize,
-    /// The option that changes; none at first.
+    /// The value of the etcd option `snapshot-count`, which the trials change. `None` until the first change.
     snapshot_count: Option<u32>,
-    /// How often the authorities were replaced.
+    /// How often the CAs were rotated.
     ca_rotations: u32,
     /// How often an address was changed.
     address_changes: u8,
@@ -168,7 +169,7 @@ impl<'a> KillTrials<'a> {
             .unwrap_or(Change::ChangeOption)
     }
 
-    /// A new cluster of the oldest version, as no version goes back.
+    /// Destroys the cluster and bootstraps a new one with the oldest etcd, since the trials never downgrade.
     fn recreate_cluster(&mut self) -> Result<()> {
         self.fixture.terraform.destroy()?;
         (
@@ -208,7 +209,7 @@ impl<'a> KillTrials<'a> {
         Ok(configuration.render())
     }
 
-    /// Makes a trial of the change, and says whether the provider was killed in it.
+    /// Runs one trial of the change, and returns whether the provider was killed during it.
     fn run_trial(&mut self, change: Change) -> Result<bool> {
         if change == Change::Upgrade && self.version_index + 1 == VERSIONS.len() {
             self.recreate_cluster()?;
@@ -245,7 +246,8 @@ impl<'a> KillTrials<'a> {
         Ok(outcome.was_killed)
     }
 
-    /// Writes the wanted configuration, and does to the cluster what the change is to mend. Returns the host that is dead now.
+    /// Writes the desired configuration, and causes the damage that the change is to repair. Returns the host that it
+    /// has powered off, if any.
     fn prepare_change(&mut self, change: Change, writer: &Writer) -> Result<Option<&'a str>> {
         let hosts = self.fixture.member_hosts.clone();
         let mut dead = None;
@@ -292,7 +294,7 @@ impl<'a> KillTrials<'a> {
         Ok(dead)
     }
 
-    /// So many of the hosts that a quorum stays without them, by chance.
+    /// Picks as many random hosts as the cluster can lose without losing its quorum.
     fn random_minority(&mut self) -> Result<Vec<&'a str>> {
         let mut left = self.fixture.member_hosts.clone();
         let count = (left.len() - 1) / 2;
@@ -343,8 +345,8 @@ impl<'a> KillTrials<'a> {
         // The provider is killed in one of them.
         let before = (self.rng.fraction() * f64::from(steps)) as u32;
         for _ in 0..before {
-            let seen = || format!("{change}\n{}", debug_logs(self.lab(), &self.fixture.member_hosts));
-            terraform.apply().with_context(seen)?;
+            let observed = || format!("{change}\n{}", debug_logs(self.lab(), &self.fixture.member_hosts));
+            terraform.apply().with_context(observed)?;
         }
         let plan = ["plan", "-input=false", "-no-color", "-out=saved.plan"];
         terraform.run(&plan)?.ok().with_context(|| change.to_string())?;
@@ -374,7 +376,7 @@ impl<'a> KillTrials<'a> {
             if terraform.assert_empty_plan().is_ok() {
                 break;
             }
-            // The client trusts and shows what the hosts do, from its next connection on.
+            // The client uses the hosts' current CAs and certificates from its next connection on.
             self.fixture.member_hosts.iter().for_each(|host| writer.add_host(host));
             terraform.apply().with_context(what)?;
         }
@@ -396,7 +398,8 @@ impl<'a> KillTrials<'a> {
         })
     }
 
-    /// As each member itself says, and its configuration.
+    /// Checks that each member runs the desired version and configuration, by its own status and its configuration
+    /// file.
     fn assert_runs_desired_config(&self) -> Result<()> {
         for host in &self.fixture.member_hosts {
             let runs = member_status(self.lab(), host)?.version;
@@ -420,7 +423,8 @@ impl<'a> KillTrials<'a> {
     }
 }
 
-/// Applies the saved plan, and kills the provider after some time. Returns Terraform's output, and whether it was killed in time.
+/// Applies the saved plan, and kills the provider after some time. Returns Terraform's output, and whether the kill
+/// came before the apply had ended.
 fn apply_and_kill_after(terraform: &Terraform, after: Duration) -> Result<(Output, bool)> {
     let begun = Instant::now();
     let mut running = terraform.start_in_background(&["apply", "-input=false", "-no-color", "saved.plan"])?;
@@ -431,15 +435,15 @@ fn apply_and_kill_after(terraform: &Terraform, after: Duration) -> Result<(Outpu
         // It may end in this very moment.
         running.kill_provider().ok();
     }
-    let said = running.wait()?;
-    let killed = !said.success();
-    Ok((said, killed))
+    let output = running.wait()?;
+    let killed = !output.success();
+    Ok((output, killed))
 }
 
 #[test]
 #[ignore = "takes minutes for each trial: run it by name with --ignored"]
 fn the_provider_is_killed_in_changes_and_no_write_is_lost() -> Result<()> {
-    let wanted = match std::env::var("TRIALS") {
+    let desired = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => DEFAULT_TRIAL_COUNT,
     };
@@ -451,15 +455,15 @@ fn the_provider_is_killed_in_changes_and_no_write_is_lost() -> Result<()> {
     eprintln!("ACCEPTANCE_SEED={seed}");
     let mut killed = 0;
     for round in 0.. {
-        if killed == wanted {
+        if killed == desired {
             break;
         }
         ensure!(
-            round < 3 * wanted + 3,
+            round < 3 * desired + 3,
             "of {round} applies only {killed} were killed in time"
         );
         let change = trials.next_change();
-        eprint!("{killed} of {wanted}: ");
+        eprint!("{killed} of {desired}: ");
         killed += usize::from(trials.run_trial(change)?);
     }
     for (change, record) in &trials.stats {

@@ -8,7 +8,7 @@ use etcd_lab::Lab;
 
 use crate::harness::observe::eventually;
 
-/// A web server for one user, or for everyone if none is given.
+/// The Python source of a web server. If it is given a user, it requires that user's credentials.
 const WEB_SERVER_PYTHON: &str = r#"
 import base64, functools, http.server, sys
 address, port, folder, user = sys.argv[1:]
@@ -23,24 +23,24 @@ class Handler(http.server.SimpleHTTPRequestHandler):
 http.server.ThreadingHTTPServer((address, int(port)), functools.partial(Handler, directory=folder)).serve_forever()
 "#;
 
-/// A program that ends with the test.
+/// A server process on the controller, which is killed when this value is dropped.
 pub(crate) struct BackgroundServer(Child);
 
 impl BackgroundServer {
-    /// Starts it.
+    /// Starts `command` with its input and output discarded.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
         let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = quiet.spawn().with_context(|| format!("starting {command:?}"))?;
         Ok(Self(process))
     }
 
-    /// A web server with the files of a folder. Returns its URL too, with which it answers the server `reader`. `user` is `name:password`, if a
-    /// client needs one.
-    pub(crate) fn serve_files(lab: &Lab, folder: &Path, port: u16, reader: &str, user: &str) -> Result<(Self, String)> {
+    /// Starts a web server for the files of a directory, and waits until it responds to the host `reader`. Also returns
+    /// its URL. `user` is `name:password`, or empty if clients need no login.
+    pub(crate) fn serve_files(lab: &Lab, dir: &Path, port: u16, reader: &str, user: &str) -> Result<(Self, String)> {
         let address = lab.controller_address().to_string();
         let mut command = lab.controller_command("python3");
         command.args(["-c", WEB_SERVER_PYTHON, &address, &port.to_string()]);
-        let serving = Self::start(command.arg(folder).arg(user))?;
+        let serving = Self::start(command.arg(dir).arg(user))?;
         let url = format!("http://{address}:{port}");
         eventually("the web server answers", || {
             Ok(lab.exec(reader, &format!("curl -sfI {url}/"))?.success())

@@ -11,10 +11,10 @@ use anyhow::{Context, Result, bail};
 use etcd_lab::Output;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The file name that Terraform looks for.
+/// The file name under which Terraform looks for the provider.
 pub(crate) const PLUGIN_FILE_NAME: &str = "terraform-provider-etcd_v0.1.0";
 
-/// A Terraform that runs.
+/// A Terraform command that runs in the background.
 pub(crate) struct BackgroundTerraform {
     child: Child,
     stdout: JoinHandle<String>,
@@ -63,12 +63,12 @@ impl BackgroundTerraform {
         send_signal(self.child.id(), Signal::INT)
     }
 
-    /// Whether it has ended.
+    /// Whether Terraform has exited.
     pub(crate) fn has_ended(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 
-    /// Waits for the end.
+    /// Waits until Terraform exits, and returns its output.
     pub(crate) fn wait(mut self) -> Result<Output> {
         let status = self.child.wait().context("waiting for Terraform")?;
         let text = |reader: JoinHandle<String>| reader.join().unwrap_or_default();

@@ -1,11 +1,13 @@
-//! The judge looks at every cluster after each apply that exits 0, from outside and without the test asking:
+//! The checker inspects every cluster from outside after each apply that exits 0. A test does not have to request it.
+//! It checks that:
 //!
 //! * Every member in the state runs and votes, and the member list has no other.
-//! * A write succeeds, and the judge's earlier writes are there.
-//! * The cluster has the ID that it had, and no lower revision, unless a new one was asked for.
+//! * A write succeeds, and the checker's earlier writes are there.
+//! * The cluster has the ID that it had, and no lower revision, unless a new one was requested.
 //!
-//! After a destroy, nothing of the cluster is left but data that was set aside. A test that expects less says so: [`ClusterChecker::allow_degraded_on`] names the warning
-//! that the apply has to give then. A state that is half done on purpose is made with `-target`.
+//! After a destroy, nothing of the cluster may be left except data that was moved aside. A test that expects less calls
+//! [`ClusterChecker::allow_degraded_on`] with the warning that the apply then has to give. A state that is half done on
+//! purpose is made with `-target`.
 
 mod faults;
 mod probe;
@@ -22,15 +24,17 @@ use etcd_lab::Lab;
 use faults::ClusterHistory;
 pub(crate) use state::ClusterInState;
 
-/// How long a cluster may look unwell: a busy machine can cause an election at any moment.
+/// How long a cluster may appear unhealthy before the check fails. A busy machine can cause an election at any moment.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Checks the clusters of one working directory after each successful apply or destroy, and remembers their IDs,
+/// revisions and writes.
 #[derive(Default)]
 pub(crate) struct ClusterChecker(Mutex<CheckerState>);
 
 #[derive(Default)]
 struct CheckerState {
-    /// By the token of each cluster.
+    /// What the checker last observed of each cluster, by the cluster's token.
     history_by_token: BTreeMap<String, ClusterHistory>,
     allowed_warnings: BTreeSet<&'static str>,
 }
@@ -38,7 +42,7 @@ struct CheckerState {
 /// A command of Terraform's that has exited 0.
 pub(crate) struct SuccessfulCommand<'a> {
     pub arguments: &'a [&'a str],
-    /// The clusters in the state before it.
+    /// The clusters that the state had before the command.
     pub clusters_before: &'a [ClusterInState],
     pub warning_codes: &'a BTreeSet<String>,
 }
@@ -49,7 +53,8 @@ impl SuccessfulCommand<'_> {
     }
 }
 
-/// Whether a command is to leave whole clusters, or none.
+/// Whether the checker runs after a Terraform command with these arguments: an apply or destroy that is not limited by
+/// `-target` or a similar option.
 pub(crate) fn should_check_after(arguments: &[&str]) -> bool {
     let in_part = |one: &&str| {
         ["-target", "-refresh-only", "-refresh=false", "-invoke"]
@@ -70,12 +75,13 @@ impl ClusterChecker {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on, an apply that gives this warning may leave a cluster that is not whole.
+    /// From now on, an apply that gives the warning with this code may leave a degraded cluster.
     pub(crate) fn allow_degraded_on(&self, warning: &'static str) {
         self.lock_state().allowed_warnings.insert(warning);
     }
 
-    /// The test has given the cluster another ID or older data, by other means than Terraform.
+    /// Forgets the clusters' IDs, revisions and writes. Call it after the test has given a cluster another ID or older
+    /// data outside Terraform.
     pub(crate) fn forget_history(&self) {
         self.lock_state().history_by_token.clear();
     }
@@ -126,11 +132,11 @@ impl ClusterChecker {
     }
 }
 
-/// The faults that stay. If all is well, that takes one look.
-fn faults_after_settling(mut look: impl FnMut() -> Vec<String>) -> Vec<String> {
+/// Repeats a probe until it finds no fault or [`SETTLE_TIMEOUT`] has passed, and returns the faults of the last one.
+fn faults_after_settling(mut probe: impl FnMut() -> Vec<String>) -> Vec<String> {
     let begun = Instant::now();
     loop {
-        let faults = look();
+        let faults = probe();
         if faults.is_empty() || begun.elapsed() > SETTLE_TIMEOUT {
             return faults;
         }

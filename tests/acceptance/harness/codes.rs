@@ -1,11 +1,12 @@
-//! The codes of the provider's errors and warnings. They are read from the provider's log, which also says whether each is an error.
+//! The codes of the provider's errors and warnings. They are read from the provider's log, which also records whether
+//! each is an error.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use etcd_lab::Output;
 
-/// One command of Terraform's that has ended.
+/// The output of a finished Terraform command, with the codes of the provider's errors and warnings.
 #[derive(Debug)]
 pub(crate) struct CommandResult {
     pub output: Output,
@@ -39,7 +40,8 @@ impl CommandResult {
         words.filter(|word| !"╷│╵".contains(word)).collect::<Vec<_>>().join(" ")
     }
 
-    /// Wants the command to have failed with this code, and its text to name these commands or attributes.
+    /// Checks that the command failed with the error `code`, and that its output contains all of `named`, such as
+    /// commands or attributes.
     pub(crate) fn expect_refusal(self, code: &str, named: &[&str]) -> Result<Self> {
         ensure!(
             !self.output.success() && self.error_codes.contains(code),
@@ -48,7 +50,8 @@ impl CommandResult {
         self.expect_mentions(named)
     }
 
-    /// Wants the command to have succeeded with this warning, and its text to name these commands or attributes.
+    /// Checks that the command succeeded with the warning `code`, and that its output contains all of `named`, such as
+    /// commands or attributes.
     pub(crate) fn expect_warning(self, code: &str, named: &[&str]) -> Result<Self> {
         ensure!(
             self.output.success() && self.warning_codes.contains(code),
@@ -57,7 +60,7 @@ impl CommandResult {
         self.expect_mentions(named)
     }
 
-    /// Wants the command to have succeeded.
+    /// Checks that the command succeeded.
     pub(crate) fn expect_success(self) -> Result<Self> {
         ensure!(self.output.success(), "{self}");
         Ok(self)

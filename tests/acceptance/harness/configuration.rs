@@ -1,4 +1,4 @@
-//! The configuration of a cluster as a user writes it, with places where a test can put something else.
+//! A builder for the Terraform configuration of a cluster, in which a test can override any argument.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,17 +19,18 @@ pub(crate) struct Configuration {
     pub cluster: BTreeMap<String, String>,
     /// Arguments of every `etcd_member`.
     pub member: BTreeMap<String, String>,
-    /// The servers that have a member, if not all of them.
+    /// The servers that have a member. `None` means all of them.
     pub member_servers: Option<Vec<String>>,
-    /// Whether there are a cluster and members at all, or servers alone.
+    /// Whether the configuration has only the `etcd_server` resources, without the cluster and its members.
     pub only_servers: bool,
 }
 
-/// The status of `etcd_cluster.main` after its members, as the output `status`.
+/// The HCL of a data source that reads the status of `etcd_cluster.main` after its members, and of the output `status`
+/// with its value.
 pub(crate) const STATUS_HCL: &str = "data \"etcd_cluster_status\" \"main\" {\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n\
     output \"status\" { value = data.etcd_cluster_status.main }\n";
 
-/// An HCL string.
+/// Quotes and escapes `text` as an HCL string literal.
 pub(crate) fn hcl_string(text: &str) -> String {
     format!(
         "\"{}\"",
@@ -41,7 +42,8 @@ pub(crate) fn hcl_string(text: &str) -> String {
 }
 
 impl Configuration {
-    /// The cluster `main` of these hosts of the lab, entered as `admin`, with the etcd `version` that lies on every host.
+    /// The configuration of the cluster `main` on these hosts of the lab. It logs in as `admin`, and uses the etcd
+    /// `version` that is preinstalled on every host.
     pub(crate) fn new(lab: &Lab, hosts: &[&str], version: &str) -> Result<Self> {
         let mut servers = BTreeMap::new();
         for host in hosts {
@@ -92,13 +94,13 @@ impl Configuration {
         })
     }
 
-    /// The same with servers alone.
+    /// Leaves out the cluster and its members, so that only the `etcd_server` resources remain.
     pub(crate) fn only_servers(mut self) -> Self {
         self.only_servers = true;
         self
     }
 
-    /// The same with members on these servers only.
+    /// Puts members only on these servers.
     pub(crate) fn members_on(mut self, servers: &[&str]) -> Self {
         self.member_servers = Some(servers.iter().map(|server| (*server).to_owned()).collect());
         self
@@ -143,7 +145,7 @@ impl Configuration {
         self
     }
 
-    /// The text of `main.tf`. Each server is a block of its own, so that a test can leave out or repeat what it wants.
+    /// Renders `main.tf`. Each server is a separate block, so that a test can leave one out or repeat it.
     pub(crate) fn render(&self) -> String {
         let mut text =
             String::from("terraform {\n  required_providers {\n    etcd = { source = \"crossnet/etcd\" }\n  }\n}\n");

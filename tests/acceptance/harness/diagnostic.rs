@@ -6,16 +6,16 @@ use serde_json::Value;
 /// An error as Terraform shows it.
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorDiagnostic {
-    /// The block, such as `etcd_server.a1`; empty for the provider's.
+    /// The address of the block that the error is about, such as `etcd_server.a1`. Empty for the provider block.
     pub address: String,
-    /// The lines of the configuration that it points to.
+    /// The lines of the configuration that the error points to.
     pub source_snippet: String,
-    /// Summary and detail.
+    /// The error's summary and detail, separated by a line break.
     pub text: String,
 }
 
 impl ErrorDiagnostic {
-    /// The errors in what a Terraform with `-json` printed.
+    /// Parses the errors from the output of a Terraform command with `-json`.
     pub(crate) fn parse_all(printed: &str) -> Vec<Self> {
         let lines = printed
             .lines()
@@ -34,19 +34,14 @@ impl ErrorDiagnostic {
             .collect()
     }
 
-    /// Wants one of `complaints` to be about the attribute of the block at `address` and to have all of `words`.
-    pub(crate) fn assert_on_attribute(
-        complaints: &[Self],
-        address: &str,
-        attribute: &str,
-        words: &[&str],
-    ) -> Result<()> {
+    /// Checks that one of the errors points to `attribute` of the block at `address`, and contains all of `words`.
+    pub(crate) fn assert_on_attribute(errors: &[Self], address: &str, attribute: &str, words: &[&str]) -> Result<()> {
         let points_to = |one: &Self| one.address == address && one.source_snippet.trim_start().starts_with(attribute);
         ensure!(
-            complaints
+            errors
                 .iter()
                 .any(|one| points_to(one) && words.iter().all(|word| one.text.contains(word))),
-            "no error on {attribute} of {address} with the words {words:?} in:\n{complaints:#?}"
+            "no error on {attribute} of {address} with the words {words:?} in:\n{errors:#?}"
         );
         Ok(())
     }

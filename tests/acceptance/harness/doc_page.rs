@@ -36,7 +36,7 @@ impl PageSection {
         }
     }
 
-    /// Nothing of the section was left out.
+    /// Checks that the test has taken every code block of the section.
     pub(crate) fn assert_all_blocks_used(self) -> Result<()> {
         ensure!(self.blocks.is_empty(), "{}: {:?}", self.heading, self.blocks);
         Ok(())

@@ -1,15 +1,16 @@
-//! A long test has a core, which each change has to pass. A slice runs it with all of its variations.
+//! A long test has a short core, which runs for every change, and a full form with all variations, which runs in a
+//! slice of the slow tests.
 
 /// How much of a long test runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TestExtent {
-    /// Fewer members, cases or steps.
+    /// The short form of a test, with fewer members, cases or steps.
     Core,
     Full,
 }
 
 impl TestExtent {
-    /// The one of these that belongs to this extent.
+    /// Returns `core` for the short form of a test, and `full` for the full form.
     pub(crate) fn pick<T>(self, core: T, full: T) -> T {
         match self {
             Self::Core => core,

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use etcd_lab::Lab;
 
-/// The hosts, a set of lines each.
+/// For each host, a set of lines that describe its files, units, ports and etcd processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostFingerprints(Vec<(String, BTreeSet<String>)>);
 
-// Leaves out the system's own writes: packages, timer states, the journal, sudo's marker, and useradd's backups and lock.
+// Leaves out the system's own writes: packages, timer states, the journal, sudo's marker, and useradd's backups and
+// lock.
 const FINGERPRINT_SCRIPT: &str = r#"
 find_own() {
   find /etc /usr/local /var/lib /opt /home /root /run/etcd* /tmp /var/tmp -xdev \( -path /var/lib/dpkg -o -path /var/lib/apt \
@@ -29,7 +30,7 @@ pgrep -a etcd | sed 's/^/process /'
 "#;
 
 impl HostFingerprints {
-    /// Takes it of all of the lab's hosts that are on.
+    /// Takes the fingerprints of all hosts of the lab that are powered on.
     pub(crate) fn take(lab: &Lab) -> Result<Self> {
         let mut all = Vec::new();
         for host in lab.hosts() {
@@ -41,7 +42,7 @@ impl HostFingerprints {
         Ok(Self(all))
     }
 
-    /// Wants the hosts to be as they were.
+    /// Checks that the hosts still match these fingerprints.
     pub(crate) fn assert_unchanged(&self, lab: &Lab) -> Result<()> {
         self.assert_unchanged_except(lab, |_| false)
     }
@@ -55,7 +56,7 @@ impl HostFingerprints {
         Self(hosts.collect())
     }
 
-    /// Wants the hosts to be as they were, but for new lines that `may_be_new` says yes to.
+    /// Checks that the hosts still match these fingerprints, apart from new lines for which `may_be_new` is true.
     pub(crate) fn assert_unchanged_except(&self, lab: &Lab, may_be_new: impl Fn(&str) -> bool) -> Result<()> {
         let now = Self::take(lab)?;
         for ((host, before), (_, after)) in self.0.iter().zip(&now.0) {

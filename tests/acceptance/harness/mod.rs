@@ -1,4 +1,4 @@
-//! What the scenarios share: Terraform, configurations, observations from outside, and the judge.
+//! The code that scenarios share: Terraform, configurations, observations from outside, and the cluster checker.
 
 pub(crate) mod background_server;
 pub(crate) mod background_terraform;

@@ -9,7 +9,7 @@ use etcd_lab::Lab;
 use serde_json::Value;
 use terraform_provider_etcd::etcd::yaml;
 
-/// The longest time of an election, even on a busy machine.
+/// The longest time that an election takes, even on a busy machine.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The addresses to which the host has established connections on the peer port.
@@ -22,7 +22,8 @@ pub(crate) fn incoming_peer_addresses(lab: &Lab, host: &str) -> Result<BTreeSet<
     peer_connection_addresses(lab, host, "sport")
 }
 
-/// The far ends of the established connections with a peer port of the cluster `main` at the near (`sport`) or far (`dport`) end.
+/// The far ends of the established connections with a peer port of the cluster `main` at the near (`sport`) or far
+/// (`dport`) end.
 fn peer_connection_addresses(lab: &Lab, host: &str, side: &str) -> Result<BTreeSet<IpAddr>> {
     let script = format!(
         "ports=$(sed -n 's/^initial-cluster: //p' /etc/etcd/main/etcd.yaml 2>/dev/null | tr ',' '\\n' | sed -n 's/.*:\\([0-9]*\\)\"*$/\\1/p' | sort -u)
@@ -48,9 +49,9 @@ pub(crate) fn etcd_configuration(lab: &Lab, host: &str) -> Result<(String, serde
     Ok((text, parsed.into()))
 }
 
-/// The words that make `etcdctl` a client of the etcd that runs on the host, over its loopback, with root's certificate where
-/// it has one, or with that of the clients of a cluster which was made by other means. Debian's 3.4 speaks the old interface unless told otherwise.
-/// How long it waits is no test's verdict: an election on a busy machine takes some seconds.
+/// A shell function `etcdctl` for the etcd on the host, over loopback. It uses root's certificate if the host has one,
+/// or else the client certificate of a cluster that was made by other means. Debian's 3.4 uses the v2 API by default.
+/// No test depends on its timeout, since an election on a busy machine takes some seconds.
 const ETCDCTL_FUNCTION: &str = r#"etcdctl() {
   port=$(sed -n 's/^listen-client-urls: .*:\([0-9]*\)[^0-9]*$/\1/p' /etc/etcd/main/etcd.yaml 2>/dev/null)
   port=${port:-2379}
@@ -78,14 +79,14 @@ pub(crate) fn run_etcdctl(lab: &Lab, host: &str, arguments: &str) -> Result<Stri
         .with_context(|| format!("etcdctl {arguments} on {host}"))
 }
 
-/// Has the host's member write down in this file of the host's what becomes of a key, from now on.
+/// Starts a watch of `key` on the host's member, which writes each later event to `file` on that host.
 pub(crate) fn watch_key(lab: &Lab, host: &str, key: &str, file: &str) -> Result<()> {
     let status: Value = serde_json::from_str(&run_etcdctl(lab, host, "endpoint status -w json")?)?;
     let now = status[0]["Status"]["header"]["revision"]
         .as_u64()
         .context("no revision")?;
-    // Watch from a revision, so that writes before the watch starts are seen too. It runs as a service, since the command would wait for a background
-    // process.
+    // Watch from a revision, so that writes before the watch starts are seen too. It runs as a service, since the
+    // command would wait for a background process.
     let script = format!(
         "cat >{file}.sh <<'WATCH'\n{ETCDCTL_FUNCTION}etcdctl watch {key} --rev={} >{file} 2>&1\nWATCH\n\
          touch {file}; systemd-run --quiet sh {file}.sh",
@@ -101,9 +102,9 @@ pub(crate) struct MemberStatus {
     pub cluster_id: u64,
     /// The member's ID.
     pub member_id: u64,
-    /// The ID of the member that it takes for the leader.
+    /// The ID of the leader that this member follows.
     pub leader_id: u64,
-    /// The version that runs.
+    /// The etcd version that the member runs.
     pub version: String,
 }
 
@@ -121,8 +122,8 @@ pub(crate) fn member_status(lab: &Lab, host: &str) -> Result<MemberStatus> {
     })
 }
 
-/// Checks that all these hosts run members of one cluster, that they agree on a leader, and that what is written at each is
-/// read at every other. Returns the cluster's ID.
+/// Checks that all these hosts run members of one cluster, that they agree on a leader, and that what is written at
+/// each is read at every other. Returns the cluster's ID.
 pub(crate) fn assert_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     assert_members_agree(lab, hosts).with_context(|| debug_logs(lab, hosts))
 }
@@ -130,13 +131,14 @@ pub(crate) fn assert_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
 /// The end of etcd's log and the open connections, on each host.
 pub(crate) fn debug_logs(lab: &Lab, hosts: &[&str]) -> String {
     hosts.iter().fold(String::new(), |text, host| {
-        let look = "journalctl -u etcd-main -o cat --no-pager -n 8 | cut -c1-300; ss -Htno '( sport = :2380 or dport = :2380 )'";
-        let seen = lab.exec(host, look);
-        text + "--- " + host + "\n" + &seen.map(|output| output.stdout).unwrap_or_default()
+        let probe = "journalctl -u etcd-main -o cat --no-pager -n 8 | cut -c1-300; ss -Htno '( sport = :2380 or dport = :2380 )'";
+        let observed = lab.exec(host, probe);
+        text + "--- " + host + "\n" + &observed.map(|output| output.stdout).unwrap_or_default()
     })
 }
 
-/// Each member's status, once all follow one leader: a busy machine may cause another election. If they never agree, their last answers.
+/// Each member's status, once all follow one leader: a busy machine may cause another election. If they don't agree
+/// within [`ELECTION_TIMEOUT`], returns their last statuses.
 fn statuses_after_election(lab: &Lab, hosts: &[&str]) -> Result<Vec<MemberStatus>> {
     let begun = Instant::now();
     loop {
@@ -168,15 +170,16 @@ fn assert_members_agree(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     let ids: BTreeSet<u64> = all.iter().map(|status| status.member_id).collect();
     ensure!(ids.len() == hosts.len(), "two hosts are the same member: {all:?}");
     // Use a new key each time, since an old value proves nothing.
-    let seen = format!("seen/{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos());
+    let observed = format!("seen/{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos());
     for writer in hosts {
-        // etcd does not repeat what a member passed on to the leader over a connection that ended in this moment: clients do.
+        // etcd does not repeat a request that a member forwarded to the leader over a connection that ended at that
+        // moment: clients do.
         eventually("a write is acknowledged", || {
-            run_etcdctl(lab, writer, &format!("put {seen}/{writer} {writer}")).map(|_| true)
+            run_etcdctl(lab, writer, &format!("put {observed}/{writer} {writer}")).map(|_| true)
         })?;
     }
     for reader in hosts {
-        let read = run_etcdctl(lab, reader, &format!("get --prefix --print-value-only {seen}/"))?;
+        let read = run_etcdctl(lab, reader, &format!("get --prefix --print-value-only {observed}/"))?;
         let read: BTreeSet<&str> = read.lines().collect();
         ensure!(
             read == hosts.iter().copied().collect(),
@@ -189,13 +192,11 @@ fn assert_members_agree(lab: &Lab, hosts: &[&str]) -> Result<u64> {
 /// A member as the member list has it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListedMember {
-    /// Its name; empty as long as it has not started.
+    /// The member's name, which is empty until it has started.
     pub name: String,
-    /// Its ID.
+    /// The member's ID.
     pub id: u64,
-    /// Whether it has no vote.
     pub is_learner: bool,
-    /// Its peer URLs.
     pub peer_urls: Vec<String>,
 }
 
@@ -234,7 +235,7 @@ pub(crate) fn leader_host<'a>(lab: &Lab, hosts: &[&'a str]) -> Result<&'a str> {
     found.copied().context("none of the hosts runs a leader")
 }
 
-/// Has the member on this host lead.
+/// Moves the leadership to the member on `host`, and waits until it leads.
 pub(crate) fn move_leader_to(lab: &Lab, hosts: &[&str], host: &str) -> Result<()> {
     eventually(&format!("{host} leads"), || {
         let now = leader_host(lab, hosts)?;
@@ -246,49 +247,51 @@ pub(crate) fn move_leader_to(lab: &Lab, hosts: &[&str], host: &str) -> Result<()
     })
 }
 
-/// Asks `question` until it answers true. How long that may take is no test's verdict: it ends a test that would never end, on the busiest machine.
-pub(crate) fn eventually(what: &str, question: impl FnMut() -> Result<bool>) -> Result<()> {
-    wait_until(what, Duration::from_secs(300), question)
+/// Polls a condition until it is true. No test depends on the time limit of five minutes: it only ends a test that
+/// would hang, even on the busiest machine.
+pub(crate) fn eventually(what: &str, condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    wait_until(what, Duration::from_secs(300), condition)
 }
 
-/// The same where it matters how long it takes; an error after `patience`.
-pub(crate) fn wait_until(what: &str, patience: Duration, mut question: impl FnMut() -> Result<bool>) -> Result<()> {
+/// Polls a condition until it is true, and fails after `timeout`. For waits whose duration matters.
+pub(crate) fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     let mut last = Ok(false);
-    while start.elapsed() < patience {
-        last = question();
+    while start.elapsed() < timeout {
+        last = condition();
         if matches!(last, Ok(true)) {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(200));
     }
     let why = last.err().map_or_else(String::new, |error| format!(": {error:#}"));
-    anyhow::bail!("{what}: not within {patience:?}{why}")
+    anyhow::bail!("{what}: not within {timeout:?}{why}")
 }
 
-/// Runs a script on a host, which has to succeed there.
+/// Runs a script on a host as root, and returns its trimmed output. Fails if the script does.
 pub(crate) fn run_on(lab: &Lab, host: &str, script: &str) -> Result<String> {
     let output = lab.exec(host, script)?;
     output.ok().with_context(|| format!("on {host}: {script}"))
 }
 
-/// Runs `act` while a program of the host only prints this answer.
+/// Runs `act` while `program` on the host is shadowed by a script that only prints the given response.
 pub(crate) fn with_fake_program<T>(
     lab: &Lab,
     host: &str,
     program: &str,
-    answer: &str,
+    response: &str,
     act: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let file = format!("/usr/local/sbin/{program}");
-    lab.write_file(host, &file, format!("#!/bin/sh\necho '{answer}'\n").as_bytes())?;
+    lab.write_file(host, &file, format!("#!/bin/sh\necho '{response}'\n").as_bytes())?;
     run_on(lab, host, &format!("chmod 755 {file}"))?;
     let outcome = act();
     run_on(lab, host, &format!("rm {file}"))?;
     outcome
 }
 
-/// The leftovers of a destroy: units, users, a block in the hosts file, configuration, listening ports, processes. Empty if there are none.
+/// The leftovers of a destroy: units, users, a block in the hosts file, configuration, listening ports, processes.
+/// Empty if there are none.
 pub(crate) fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files 'etcd*'; systemctl --no-legend --all list-units 'etcd*'
         ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* /etc/init.d/etcd* /etc/runlevels/*/etcd* /etc/etcd-services /etc/etcd-reconnect /opt/etcd-releases /usr/bin/etcdctl-* /usr/local/bin/etcdctl-* 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd

@@ -10,9 +10,9 @@ const HOST_KEY_FILE: &str = "/etc/ssh/ssh_host_ed25519_key";
 /// The host key of a host that is installed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HostKey {
-    /// The old one, as where the configuration gives it to cloud-init.
+    /// The host keeps its previous key, as if the configuration passed it to cloud-init.
     Kept,
-    /// Another one, which the lab's known_hosts file does not have before [`Lab::trust_host_key`].
+    /// The host gets a new key, which the lab's known_hosts file lacks until [`Lab::trust_host_key`] is called.
     New,
 }
 

@@ -1,15 +1,16 @@
-//! Chance that can be had again: a seed says all that follows.
+//! Reproducible random numbers: the seed determines the whole sequence.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A source of numbers.
+/// A seeded generator of pseudo-random numbers.
 pub(crate) struct SeededRng {
     seed: u64,
     state: u64,
 }
 
 impl SeededRng {
-    /// With the seed in `ACCEPTANCE_SEED`, which repeats an earlier run; without one another seed each time.
+    /// Creates a generator with the seed in `ACCEPTANCE_SEED`, which repeats an earlier run, or else with a seed from
+    /// the clock.
     pub(crate) fn new() -> Self {
         let given = std::env::var("ACCEPTANCE_SEED").ok().and_then(|seed| seed.parse().ok());
         let now = SystemTime::now()
@@ -27,7 +28,7 @@ impl SeededRng {
         self.seed
     }
 
-    /// From 0 up to, and not including, 1.
+    /// The next random number, from 0 up to but not including 1.
     pub(crate) fn fraction(&mut self) -> f64 {
         // A linear congruential generator (Knuth's MMIX); its upper bits are good enough here.
         self.state = self
@@ -37,7 +38,7 @@ impl SeededRng {
         (self.state >> 40) as f64 / f64::from(1 << 24)
     }
 
-    /// One of these.
+    /// A random element of `all`, or `None` if it is empty.
     pub(crate) fn choose<T: Copy>(&mut self, all: &[T]) -> Option<T> {
         let place = (self.fraction() * all.len() as f64) as usize;
         all.get(place).copied()

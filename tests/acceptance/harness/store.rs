@@ -21,7 +21,7 @@ pub(crate) const SESSION_TOKEN: &str = "a-token/of+the-profile==";
 pub(crate) struct S3Server {
     _processes: [BackgroundServer; 2],
     dir: TempDir,
-    /// `endpoint` and `ca_certificate`, as arguments.
+    /// The HCL arguments `endpoint` and `ca_certificate` for this server.
     pub endpoint_arguments: String,
     /// The address and port of the metadata service.
     pub metadata_address: String,
@@ -87,7 +87,8 @@ impl S3Server {
         })
     }
 
-    /// `snapshots` of a member that copies them here, with these further arguments of `s3`. No timer starts one during a test.
+    /// The HCL value of a member's `snapshots` that copies them to this server, with `more` as further arguments of
+    /// `s3`. Its schedule never fires during a test.
     pub(crate) fn snapshots_hcl(&self, more: &str) -> String {
         format!(
             "{{ schedule = \"2099-01-01\", s3 = {{ {}, bucket = \"backups\", {more} }} }}",
@@ -95,21 +96,21 @@ impl S3Server {
         )
     }
 
-    /// One of the faults in `store.py`, or none.
+    /// Makes the server simulate the fault `name` of `store.py`, or none.
     pub(crate) fn set_fault(&self, name: &str) -> Result<()> {
         let next = self.dir.path().join("next");
         fs::write(&next, name)?;
         Ok(fs::rename(next, self.dir.path().join("fault"))?)
     }
 
-    /// The server keeps each object as a file.
+    /// The file in which the server keeps the object `key`.
     pub(crate) fn object_path(&self, key: &str) -> PathBuf {
         self.dir.path().join("data/backups").join(key)
     }
 
-    /// The snapshots in a folder, the oldest first.
-    pub(crate) fn snapshot_names(&self, folder: &str) -> Vec<String> {
-        let entries = fs::read_dir(self.object_path(folder)).into_iter().flatten().flatten();
+    /// The names of the snapshots in a directory of the bucket, the oldest first.
+    pub(crate) fn snapshot_names(&self, dir: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.object_path(dir)).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let mut names: Vec<String> = names
             .filter(|name| name.contains(".db") && !name.ends_with(".kept"))
@@ -119,12 +120,12 @@ impl S3Server {
     }
 }
 
-/// The arguments of a member's `s3` for this key.
+/// The credential arguments of a member's `s3`, with `key` as the secret key.
 pub(crate) fn credentials_hcl(key: &str) -> String {
     format!("access_key = \"store-id\", secret_key_wo = {key:?}")
 }
 
-/// A key file of age, and its public key.
+/// Generates an age key. Returns the contents of its key file, and its public key.
 pub(crate) fn generate_age_key() -> Result<(String, String)> {
     let made = Command::new(unpacked_packages::package_dir("age")?.join("usr/bin/age-keygen")).output()?;
     let file = String::from_utf8(made.stdout)?;

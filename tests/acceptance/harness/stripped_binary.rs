@@ -6,18 +6,18 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-/// The program without its symbols, at a third of its size.
+/// Returns the path of a copy of the program without its symbols, which has a third of its size.
 pub(crate) fn stripped_copy(program: &str) -> Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     // Each test may be a process of its own.
-    let lock = fs::File::create(folder.join("strip.lock"))?;
+    let lock = fs::File::create(dir.join("strip.lock"))?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
-    let stripped = folder.join(Path::new(program).file_name().context("a program without a name")?);
+    let stripped = dir.join(Path::new(program).file_name().context("a program without a name")?);
     let age = |path: &Path| fs::metadata(path).and_then(|file| file.modified());
     let built = age(Path::new(program))?;
     if !age(&stripped).is_ok_and(|made| made > built) {
         // A test that is killed must not leave half a program.
-        let draft = tempfile::NamedTempFile::new_in(folder)?.into_temp_path();
+        let draft = tempfile::NamedTempFile::new_in(dir)?.into_temp_path();
         let done = Command::new("strip").arg("-o").arg(&draft).arg(program).status()?;
         ensure!(done.success(), "strip {program}: {done}");
         fs::set_permissions(&draft, fs::metadata(program)?.permissions())?;

@@ -16,22 +16,23 @@ use crate::harness::codes::CommandResult;
 use crate::harness::diagnostic::ErrorDiagnostic;
 use crate::harness::stripped_binary::stripped_copy;
 
-/// The versions that everything is tried with.
+/// The minor versions of Terraform that the tests run.
 pub(crate) const TERRAFORM_VERSIONS: [&str; 2] = ["1.11", "1.15"];
-/// The provider that was just built.
+/// The path of the provider binary that was just built.
 pub(crate) const PROVIDER_BINARY: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 
 /// The oldest OpenTofu that has all that members need.
 pub(crate) const OPENTOFU_VERSION: &str = "opentofu-1.11";
 
-/// All that a test of `terraform` itself runs with: OpenTofu too if `ACCEPTANCE_OPENTOFU` is set. It takes ten minutes to build.
+/// The Terraform versions for tests of the CLI itself, plus OpenTofu if `ACCEPTANCE_OPENTOFU` is set. OpenTofu takes
+/// ten minutes to build.
 pub(crate) fn tested_cli_versions() -> impl Iterator<Item = &'static str> {
     let opentofu = std::env::var_os("ACCEPTANCE_OPENTOFU").map(|_| OPENTOFU_VERSION);
     TERRAFORM_VERSIONS.into_iter().chain(opentofu)
 }
 
-/// The Terraform of a minor version, one of [`TERRAFORM_VERSIONS`], or the OpenTofu of one. `ACCEPTANCE_TERRAFORM` has another program run in the
-/// place of all of them.
+/// The path of Terraform or OpenTofu for `minor`, which is one of [`TERRAFORM_VERSIONS`] or [`OPENTOFU_VERSION`].
+/// `ACCEPTANCE_TERRAFORM` overrides it for all versions.
 pub(crate) fn cli_binary(minor: &str) -> Result<PathBuf> {
     if let Some(other) = std::env::var_os("ACCEPTANCE_TERRAFORM") {
         return Ok(other.into());
@@ -54,8 +55,8 @@ pub(crate) struct Terraform<'a> {
 }
 
 impl<'a> Terraform<'a> {
-    /// A fresh working directory. `minor` is one of [`TERRAFORM_VERSIONS`], or [`OPENTOFU_VERSION`]. The provider is found in a filesystem mirror, so that
-    /// `terraform init` does what it does for a user.
+    /// A fresh working directory. `minor` is one of [`TERRAFORM_VERSIONS`], or [`OPENTOFU_VERSION`]. The provider is
+    /// found in a filesystem mirror, so that `terraform init` does what it does for a user.
     pub(crate) fn new(lab: &'a Lab, minor: &str) -> Result<Self> {
         let binary = cli_binary(minor)?;
         let temp_dir = tempfile::Builder::new().prefix("acceptance-").tempdir()?;
@@ -91,7 +92,7 @@ impl<'a> Terraform<'a> {
         })
     }
 
-    /// Uses another build of the provider from the next `configure` on.
+    /// Uses another build of the provider from the next [`Self::write_config_and_init`] on.
     pub(crate) fn use_provider(&self, provider: &str) -> Result<()> {
         for registry in ["registry.terraform.io", "registry.opentofu.org"] {
             let of_it = self
@@ -126,7 +127,7 @@ impl<'a> Terraform<'a> {
         log
     }
 
-    /// The folder with the configuration and the state.
+    /// The directory with the configuration and the state.
     pub(crate) fn work_dir(&self) -> PathBuf {
         self.temp_dir.path().join("work")
     }
@@ -142,7 +143,7 @@ impl<'a> Terraform<'a> {
         fs::write(self.work_dir().join(name), text).with_context(|| format!("writing {name}"))
     }
 
-    /// Runs Terraform to its end. The judge looks after an apply or destroy that succeeds.
+    /// Runs Terraform until it exits. After a successful apply or destroy, the checker verifies the clusters.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Output> {
         match checker::should_check_after(arguments) || should_use_saved_plan(arguments) {
             true => self.run_and_check(arguments).map(|coded| coded.output),
@@ -150,7 +151,7 @@ impl<'a> Terraform<'a> {
         }
     }
 
-    /// Runs `apply`, `plan` or `destroy` without a question, and collects the codes of its errors and warnings.
+    /// Runs `apply`, `plan` or `destroy` without a prompt, and collects the codes of its errors and warnings.
     pub(crate) fn run_with_codes(&self, command: &str, arguments: &[&str]) -> Result<CommandResult> {
         let mut all = vec![command, "-input=false", "-no-color"];
         all.extend((command != "plan").then_some("-auto-approve"));
@@ -170,7 +171,8 @@ impl<'a> Terraform<'a> {
         self.run_with_provider_log(command, judged_as)
     }
 
-    /// With `ACCEPTANCE_SAVED_PLANS`, an apply or a destroy is a saved plan and its apply. The result has the output and the codes of both.
+    /// Runs Terraform, collects the codes, and runs the cluster checker. With `ACCEPTANCE_SAVED_PLANS`, an apply or
+    /// destroy runs as a saved plan and its apply, and the result has the output and the codes of both.
     fn run_and_check(&self, arguments: &[&str]) -> Result<CommandResult> {
         if !should_use_saved_plan(arguments) {
             return self.run_with_provider_log(self.terraform_command(arguments), arguments);
@@ -194,7 +196,8 @@ impl<'a> Terraform<'a> {
         self.check_clusters(applied, arguments, &before)
     }
 
-    /// Runs a command with the provider's log, which has the codes. `arguments` are those of Terraform in it.
+    /// Runs `command` with the provider's log enabled, reads the codes from that log, and runs the cluster checker.
+    /// `arguments` are the Terraform arguments within the command.
     fn run_with_provider_log(&self, mut command: Command, arguments: &[&str]) -> Result<CommandResult> {
         let own = tempfile::NamedTempFile::new_in(self.temp_dir.path())?;
         let variable = |name: &str| self.environment.iter().rfind(|(other, _)| other == name);
@@ -230,7 +233,7 @@ impl<'a> Terraform<'a> {
         Ok(coded)
     }
 
-    /// `terraform apply` without a question; its words when it succeeds.
+    /// Runs `terraform apply -auto-approve`, and returns its output. Fails if the apply does.
     pub(crate) fn apply(&self) -> Result<String> {
         self.run(&["apply", "-auto-approve", "-input=false", "-no-color"])?
             .ok()
@@ -244,19 +247,19 @@ impl<'a> Terraform<'a> {
         Ok(unwrap_diagnostics(&output.stderr))
     }
 
-    /// The errors of an apply; an error when it succeeds.
+    /// Runs an apply and returns its errors. Fails if the apply succeeds.
     pub(crate) fn apply_errors(&self) -> Result<Vec<ErrorDiagnostic>> {
         let output = self.run(&["apply", "-auto-approve", "-input=false", "-json"])?;
         ensure!(!output.success(), "terraform apply succeeded:\n{}", output.stdout);
         Ok(ErrorDiagnostic::parse_all(&output.stdout))
     }
 
-    /// The value of an output.
+    /// The value of the Terraform output `name`.
     pub(crate) fn output_value(&self, name: &str) -> Result<Value> {
         Ok(serde_json::from_str(&self.run(&["output", "-json", name])?.ok()?)?)
     }
 
-    /// Forgets what was made, as if this were a fresh working directory.
+    /// Deletes the state file and its backup, as if this were a fresh working directory.
     pub(crate) fn delete_state(&self) -> Result<()> {
         for name in ["terraform.tfstate", "terraform.tfstate.backup"] {
             let file = self.work_dir().join(name);
@@ -267,7 +270,7 @@ impl<'a> Terraform<'a> {
         Ok(())
     }
 
-    /// `terraform destroy` without a question.
+    /// Runs `terraform destroy -auto-approve`, and returns its output. Fails if the destroy does.
     pub(crate) fn destroy(&self) -> Result<String> {
         self.run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?
             .ok()
@@ -287,35 +290,39 @@ impl<'a> Terraform<'a> {
         Ok(())
     }
 
-    /// Applies this as `main.tf`, and wants an empty plan afterwards. Returns what the apply said.
+    /// Applies `text` as `main.tf`, and checks that a plan is empty afterward. Returns the output of the apply.
     pub(crate) fn converge(&self, text: &str) -> Result<String> {
         self.write_config_and_init(text)?;
-        let said = self.apply()?;
+        let output = self.apply()?;
         self.assert_empty_plan()?;
-        Ok(said)
+        Ok(output)
     }
 
-    /// Succeeds if an apply fails with all these words.
+    /// Runs an apply, and checks that it fails with an error that contains all of `words`.
     pub(crate) fn assert_apply_fails_with(&self, words: &[&str]) -> Result<()> {
         let began = std::time::Instant::now();
-        let said = self
+        let output = self
             .apply_expecting_failure()?
             .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ");
-        ensure!(words.iter().all(|word| said.contains(word)), "no {words:?} in: {said}");
+        ensure!(
+            words.iter().all(|word| output.contains(word)),
+            "no {words:?} in: {output}"
+        );
         eprintln!("refused after {:.1?}: {words:?}", began.elapsed());
         Ok(())
     }
 
-    /// Succeeds if a refresh finds what the state has, to the last attribute and output. Terraform 1.11 compares lists of sensitive attributes
-    /// whose order is chance: if a resource has several, this needs a later one.
+    /// Checks that a refresh changes no attribute and no output of the state. Terraform 1.11 compares lists of
+    /// sensitive attributes whose order is random, so a resource with several of them needs a later version.
     ///
-    /// One change is expected, and made here first: the refresh after a create notes that the cluster is founded.
+    /// One change is expected, and is written to the state first: the refresh after a create records that the cluster
+    /// is bootstrapped.
     pub(crate) fn assert_refresh_changes_nothing(&self) -> Result<()> {
         let state = fs::read_to_string(self.work_dir().join("terraform.tfstate"))?;
-        let founded = state.replace("\"founding\": \"prepared\"", "\"founding\": \"founded\"");
-        self.write_file("terraform.tfstate", &founded)?;
+        let bootstrapped = state.replace("\"founding\": \"prepared\"", "\"founding\": \"founded\"");
+        self.write_file("terraform.tfstate", &bootstrapped)?;
         let plan = [
             "plan",
             "-refresh-only",
@@ -365,11 +372,12 @@ impl<'a> Terraform<'a> {
             .with_context(|| format!("no {address} in the state"))
     }
 
-    /// Runs lines of a shell in the working directory, in which `terraform` is this one. The judge looks if the last line is an apply or a destroy.
+    /// Runs shell lines in the working directory, with this Terraform first on the PATH. The cluster checker runs if
+    /// the last line is an apply or a destroy.
     pub(crate) fn run_shell(&self, lines: &str) -> Result<Output> {
-        let folder = self.binary.parent().context("Terraform is in no folder")?.display();
+        let dir = self.binary.parent().context("Terraform is in no folder")?.display();
         let mut command = self.controller_command("sh");
-        command.args(["-euc", &format!("PATH={folder}:$PATH\n{lines}")]);
+        command.args(["-euc", &format!("PATH={dir}:$PATH\n{lines}")]);
         let last: Vec<&str> = lines.trim().lines().last().unwrap_or_default().split(' ').collect();
         match last.split_first() {
             Some((&"terraform", arguments))
@@ -381,7 +389,8 @@ impl<'a> Terraform<'a> {
         }
     }
 
-    /// Starts Terraform in the background, for a test that disturbs it meanwhile. The judge looks after the next apply.
+    /// Starts Terraform in the background, for a test that disturbs it meanwhile. The cluster checker runs after the
+    /// next apply.
     pub(crate) fn start_in_background(&self, arguments: &[&str]) -> Result<BackgroundTerraform> {
         BackgroundTerraform::start(self.terraform_command(arguments))
     }
@@ -407,16 +416,18 @@ impl<'a> Terraform<'a> {
     }
 }
 
-/// Whether this command is run as a saved plan and its apply. One that names a saved plan is that already.
+/// Whether this command is to run as a saved plan and its apply: `ACCEPTANCE_SAVED_PLANS` is set, and it is an apply or
+/// destroy that names no saved plan.
 fn should_use_saved_plan(arguments: &[&str]) -> bool {
     std::env::var_os("ACCEPTANCE_SAVED_PLANS").is_some()
         && matches!(arguments, ["apply" | "destroy", options @ ..] if options.iter().all(|one| one.starts_with('-')))
 }
 
-/// A script in `folder` that starts the provider. Each Terraform command hashes the plugin, which would take half of its time.
-fn write_launcher_script(folder: &Path) -> Result<String> {
+/// Writes a small script into the directory that starts the provider, and returns its path. Each Terraform command
+/// hashes the plugin, which would take half of its time with the real binary.
+fn write_launcher_script(dir: &Path) -> Result<String> {
     // A file of its own: a build in the meantime must not change the provider of a running test.
-    let (program, script) = (folder.join(PLUGIN_FILE_NAME), folder.join("launcher"));
+    let (program, script) = (dir.join(PLUGIN_FILE_NAME), dir.join("launcher"));
     link_or_copy(&stripped_copy(PROVIDER_BINARY)?.display().to_string(), &program)?;
     fs::write(&script, format!("#!/bin/sh\nexec '{}' \"$@\"\n", program.display()))?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
@@ -430,7 +441,8 @@ fn link_or_copy(provider: &str, plugin: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Terraform's diagnostics without the frame. Each paragraph is one line, since the text that a test expects may be wrapped.
+/// Terraform's diagnostics without the frame. Each paragraph is one line, since the text that a test expects may be
+/// wrapped.
 fn unwrap_diagnostics(text: &str) -> String {
     let lines = text
         .lines()

@@ -6,14 +6,14 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, cache_dir};
 
-/// The files of a package and of its dependencies.
+/// The directory with the unpacked files of a Debian package and its dependencies.
 pub(crate) fn package_dir(package: &str) -> Result<PathBuf> {
-    let folder = cache_dir().join("unpacked").join(package);
-    ensure!(folder.exists(), "{} is missing: tests/setup makes it", folder.display());
-    Ok(folder)
+    let dir = cache_dir().join("unpacked").join(package);
+    ensure!(dir.exists(), "{} is missing: tests/setup makes it", dir.display());
+    Ok(dir)
 }
 
-/// Copies them to a server, without their services. The server's own files stay.
+/// Copies the files of an unpacked package to a host, without its services. The host's existing files stay.
 pub(crate) fn install_package(lab: &Lab, host: &str, package: &str) -> Result<()> {
     let mut pack = Command::new("tar");
     pack.current_dir(package_dir(package)?)

@@ -1,4 +1,4 @@
-//! A user who has nothing but Terraform: an empty home folder, and a folder for a configuration.
+//! A user who has nothing but Terraform: an empty home directory, and a directory for a configuration.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,18 +9,18 @@ use tempfile::TempDir;
 
 use crate::harness::terraform::{PROVIDER_BINARY, cli_binary};
 
-/// Runs a program and returns what it prints.
+/// Runs a program and returns its standard output. Fails if the program does.
 pub(crate) fn stdout_of(command: &mut Command) -> Result<String> {
-    let said = command.output().with_context(|| format!("starting {command:?}"))?;
+    let output = command.output().with_context(|| format!("starting {command:?}"))?;
     let (out, err) = (
-        String::from_utf8_lossy(&said.stdout),
-        String::from_utf8_lossy(&said.stderr),
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
     );
-    ensure!(said.status.success(), "{command:?}:\n{out}{err}");
+    ensure!(output.status.success(), "{command:?}:\n{out}{err}");
     Ok(out.into_owned())
 }
 
-/// The user.
+/// A user with an empty home directory, who has only Terraform.
 pub(crate) struct FreshUser {
     home: TempDir,
     terraform_binary: PathBuf,
@@ -28,7 +28,7 @@ pub(crate) struct FreshUser {
 }
 
 impl FreshUser {
-    /// One with the Terraform of a minor version, and with this text as its settings.
+    /// Creates a user with the Terraform version `minor`, and with `settings` as the contents of `.terraformrc`.
     pub(crate) fn new(minor: &str, settings: &str) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("user-").tempdir()?;
         fs::write(home.path().join(".terraformrc"), settings)?;
@@ -40,13 +40,13 @@ impl FreshUser {
         })
     }
 
-    /// The same, who trusts the certificate authority of this file and no other.
-    pub(crate) fn trusting_ca(mut self, authority: &Path) -> Self {
-        self.trusted_ca_file = Some(authority.to_owned());
+    /// Makes the user trust only the CA certificate in this file.
+    pub(crate) fn trusting_ca(mut self, ca: &Path) -> Self {
+        self.trusted_ca_file = Some(ca.to_owned());
         self
     }
 
-    /// The folder for the configuration.
+    /// The directory for the user's Terraform configuration.
     pub(crate) fn work_dir(&self) -> PathBuf {
         self.home.path().join("work")
     }
@@ -63,27 +63,27 @@ impl FreshUser {
         stdout_of(script.env_remove("TF_CLI_CONFIG_FILE"))
     }
 
-    /// Has the provider that was just built, from that script.
+    /// Installs the provider that was just built, with the repository's `install` script.
     pub(crate) fn install_provider(&self) -> Result<()> {
         self.run_install_script(&["--binary", PROVIDER_BINARY]).map(drop)
     }
 
-    /// Terraform, to be run in the folder for the configuration.
+    /// A command that runs Terraform in the user's working directory.
     pub(crate) fn terraform_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.terraform_binary);
         command.args(arguments);
         self.with_user_environment(command)
     }
 
-    /// Lines of a shell in that folder, in which `terraform` is this user's.
+    /// A command that runs shell lines in the user's working directory, with this user's Terraform first on the PATH.
     pub(crate) fn shell_command(&self, lines: &str) -> Result<Command> {
-        let folder = self
+        let dir = self
             .terraform_binary
             .parent()
             .context("Terraform is in no folder")?
             .display();
         let mut command = Command::new("sh");
-        command.args(["-euc", &format!("PATH={folder}:$PATH\n{lines}")]);
+        command.args(["-euc", &format!("PATH={dir}:$PATH\n{lines}")]);
         Ok(self.with_user_environment(command))
     }
 
@@ -96,13 +96,13 @@ impl FreshUser {
         for name in ["TF_LOG", "XDG_DATA_HOME", "XDG_CONFIG_HOME"] {
             command.env_remove(name);
         }
-        if let Some(authority) = &self.trusted_ca_file {
-            command.env("SSL_CERT_FILE", authority);
+        if let Some(ca) = &self.trusted_ca_file {
+            command.env("SSL_CERT_FILE", ca);
         }
         command
     }
 
-    /// Runs Terraform; its words if it succeeds.
+    /// Runs Terraform and returns its standard output. Fails if Terraform does.
     pub(crate) fn run_terraform(&self, arguments: &[&str]) -> Result<String> {
         stdout_of(&mut self.terraform_command(arguments))
     }

@@ -17,14 +17,16 @@ pub(crate) fn expected_peer_address(lab: &Lab, viewer: &str, other: &str) -> Res
     Ok(lab.public_address(other)?.unwrap_or(private).into())
 }
 
-/// Checks who talks to whom by which address, in both directions, and what each server's file says.
+/// Checks that the hosts connect to each other by private address within a site and by public address across sites, in
+/// both directions, and that each server's hosts file agrees.
 pub(crate) fn assert_default_views(lab: &Lab, hosts: &[&str]) -> Result<()> {
     // A peer is heard from at the address by which it would be dialled: in this lab hosts go out as they are reached.
     let by = |viewer: &str, other: &str| expected_peer_address(lab, viewer, other);
     assert_views(lab, hosts, by, by)
 }
 
-/// The same where `dials` says by which address a host dials another, and `hears` from which one it hears it.
+/// Checks the addresses of all peer connections. `dials` gives the address at which one host must dial another, and
+/// `hears` the source address that it must see for the other.
 pub(crate) fn assert_views(
     lab: &Lab,
     hosts: &[&str],
@@ -47,7 +49,7 @@ pub(crate) fn assert_views(
         })
         .with_context(|| format!("it hears from {:?}", incoming_peer_addresses(lab, viewer)))?;
         let (_, configuration) = etcd_configuration(lab, viewer)?;
-        let said: BTreeSet<&str> = configuration["initial-cluster"]
+        let output: BTreeSet<&str> = configuration["initial-cluster"]
             .as_str()
             .unwrap_or_default()
             .split(',')
@@ -60,8 +62,8 @@ pub(crate) fn assert_views(
         });
         let expected = expected.collect::<Result<BTreeSet<String>>>()?;
         ensure!(
-            said == expected.iter().map(String::as_str).collect(),
-            "{viewer} has {said:?} and not {expected:?}"
+            output == expected.iter().map(String::as_str).collect(),
+            "{viewer} has {output:?} and not {expected:?}"
         );
         ensure!(
             configuration["initial-cluster-state"] == "existing",

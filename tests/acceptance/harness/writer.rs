@@ -1,8 +1,9 @@
-//! A client from outside of the provider that writes numbered keys all the time, through every member at once, from the machine that runs Terraform.
-//! At the end it reads all of them back. An acknowledged key that is missing counts as lost.
+//! A client from outside of the provider that writes numbered keys all the time, through every member at once, from the
+//! machine that runs Terraform. At the end it reads all of them back. An acknowledged key that is missing counts as
+//! lost.
 //!
-//! Each member has a stream of its own, so the longest time without any acknowledged write is the cluster's pause, and not that of a
-//! client that happened to ask the wrong member.
+//! Each member has a stream of its own, so the longest time without any acknowledged write is the cluster's pause, and
+//! not that of a client that happened to use the wrong member.
 
 pub(crate) mod client;
 mod report;
@@ -25,7 +26,8 @@ use client::MemberClient;
 pub(crate) use report::WriteReport;
 use report::{AcknowledgedWrite, build_report};
 
-/// The time between two writes of a stream, which limits the precision of measured pauses. A shorter time keeps the machine busy.
+/// The time between two writes of a stream, which limits the precision of measured pauses. A shorter time keeps the
+/// machine busy.
 static WRITE_INTERVAL: LazyLock<Duration> = LazyLock::new(|| {
     let given = std::env::var("ACCEPTANCE_PACE_MS").ok();
     Duration::from_millis(given.and_then(|number| number.parse().ok()).unwrap_or(200))
@@ -34,10 +36,10 @@ static WRITE_INTERVAL: LazyLock<Duration> = LazyLock::new(|| {
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take to give a page of keys.
 const PAGE_READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often all of it is read through a member that does not answer before it counts as one that can't be read from.
+/// How often reading back through a member is tried before the member counts as unreadable.
 const MAX_READ_ATTEMPTS: usize = 5;
 
-/// The writer at work. Stops when it is dropped.
+/// A background client that writes through every member continuously. It stops when it is dropped.
 pub(crate) struct Writer {
     commands: mpsc::UnboundedSender<WriterCommand>,
     thread: JoinHandle<Result<WriteReport>>,
@@ -51,7 +53,8 @@ enum WriterCommand {
 }
 
 impl Writer {
-    /// Starts writing through the members on `hosts`, those of the cluster `main`. Returns when the first write was acknowledged.
+    /// Starts writing through the members on `hosts`, those of the cluster `main`. Returns when the first write was
+    /// acknowledged.
     pub(crate) fn start(lab: &Lab, hosts: &[&str]) -> Result<Self> {
         let (commands, taken) = mpsc::unbounded_channel();
         let acknowledged_count = Arc::new(AtomicU64::new(0));
@@ -77,7 +80,8 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Writes through the member on this host too, from when it answers on. If it already does, it looks up the host's address again.
+    /// Also writes through the member on this host, as soon as it responds. If the writer already uses that host, it
+    /// looks up its address again.
     pub(crate) fn add_host(&self, host: &str) {
         self.commands.send(WriterCommand::AddHost(host.to_owned())).ok();
     }
@@ -92,14 +96,14 @@ impl Writer {
         self.acknowledged_count.load(Ordering::Relaxed)
     }
 
-    /// Stops writing, reads everything back through every member that it wrote through last, and says how it went.
+    /// Stops writing, reads all keys back through every member that was still in use, and returns the report.
     pub(crate) fn stop(self) -> Result<WriteReport> {
         self.commands.send(WriterCommand::Stop).ok();
         self.thread.join().map_err(|_| anyhow!("the writer panicked"))?
     }
 }
 
-/// One thread does all of it, in the controller's network.
+/// The writer's main loop. It runs all streams on one thread, in the controller's network.
 async fn run_writer(
     prefix: &str,
     mut orders: mpsc::UnboundedReceiver<WriterCommand>,
@@ -147,7 +151,7 @@ async fn run_writer(
     build_report(writes, lasted, read)
 }
 
-/// All keys that the member on `host` has, by number.
+/// The numbers of the keys with the prefix `keys` that the member on `host` has.
 async fn read_back(prefix: &str, host: &str, keys: &str) -> Result<std::collections::BTreeSet<u64>> {
     let mut client = MemberClient::new(prefix, host);
     let mut last = None;
@@ -161,7 +165,7 @@ async fn read_back(prefix: &str, host: &str, keys: &str) -> Result<std::collecti
     Err(last.context("never read")?).with_context(|| format!("reading back through {host}"))
 }
 
-/// Writes through one member, a number after the other. The number of an unacknowledged write is never reused.
+/// Writes numbered keys through one member, one after the other. The number of an unacknowledged write is never reused.
 struct WriteStream {
     client: MemberClient,
     key_prefix: String,
@@ -172,7 +176,7 @@ struct WriteStream {
 }
 
 impl WriteStream {
-    /// Until all end, or this one's `alive` is dropped.
+    /// Writes keys until `end` stops all streams, or the sender of this stream's `alive` is dropped.
     async fn run(mut self, mut alive: watch::Receiver<bool>, mut end: watch::Receiver<bool>) {
         loop {
             let key_number = self.next_key_number.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The authorities and certificates that k3s makes for its etcd and its own port.
+//! The CAs and certificates that k3s makes for its etcd and its own port.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,14 +13,14 @@ use sha2::{Digest as _, Sha256};
 
 use crate::SERVER_DIR;
 
-/// One authority, in PEM.
+/// The certificate and key of one CA, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Ca {
     pub certificate: String,
     pub key: String,
 }
 
-/// All authorities, as a joining server gets them.
+/// All CAs of the cluster, as a joining server gets them.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ClusterCas {
     pub server: Ca,
@@ -66,7 +66,7 @@ impl ClusterCas {
         Ok(())
     }
 
-    /// The certificates of this server, made again at every start. A file `tls/keep` has it keep them.
+    /// Issues this server's certificates, which happens at every start. Does nothing if the file `tls/keep` exists.
     pub(crate) fn issue_server_certificates(&self, names: &[String]) -> Result<()> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         if fs::exists(format!("{SERVER_DIR}/tls/keep"))? {
@@ -89,21 +89,21 @@ impl ClusterCas {
         self.server.issue("k3s", names, &[ServerAuth], "tls/serving")
     }
 
-    /// The token that also says whom to trust.
+    /// The token in k3s' long format, with the checksum of the server CA and the password.
     pub(crate) fn join_token(&self, password: &str) -> String {
         format!("K10{}::server:{password}", ca_checksum(&self.server.certificate))
     }
 }
 
-/// The checksum of an authority, as it appears in a token.
+/// The checksum of a CA certificate, as it appears in a token.
 pub(crate) fn ca_checksum(certificate: &str) -> String {
     format!("{:x}", Sha256::digest(certificate.as_bytes()))
 }
 
 fn write_private_file(name: &str, text: &str) -> Result<()> {
     let path = format!("{SERVER_DIR}/{name}");
-    let folder = Path::new(&path).parent().context("no folder")?;
-    fs::create_dir_all(folder)?;
+    let dir = Path::new(&path).parent().context("no folder")?;
+    fs::create_dir_all(dir)?;
     fs::write(&path, text).with_context(|| format!("writing {path}"))?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
     Ok(())
@@ -111,13 +111,13 @@ fn write_private_file(name: &str, text: &str) -> Result<()> {
 
 impl Ca {
     fn generate(name: &str) -> Result<Self> {
-        let mut wanted = CertificateParams::default();
-        wanted.distinguished_name.push(DnType::CommonName, name);
-        wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+        let mut desired = CertificateParams::default();
+        desired.distinguished_name.push(DnType::CommonName, name);
+        desired.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        desired.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         let key = KeyPair::generate()?;
         Ok(Self {
-            certificate: wanted.self_signed(&key)?.pem(),
+            certificate: desired.self_signed(&key)?.pem(),
             key: key.serialize_pem(),
         })
     }
@@ -135,12 +135,12 @@ impl Ca {
 
     fn issue(&self, name: &str, names: &[String], usages: &[ExtendedKeyUsagePurpose], file: &str) -> Result<()> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
-        let mut wanted = CertificateParams::new(names.to_vec())?;
-        wanted.distinguished_name.push(DnType::CommonName, name);
-        wanted.extended_key_usages = usages.to_vec();
-        wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+        let mut desired = CertificateParams::new(names.to_vec())?;
+        desired.distinguished_name.push(DnType::CommonName, name);
+        desired.extended_key_usages = usages.to_vec();
+        desired.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         let key = KeyPair::generate()?;
-        write_private_file(&format!("{file}.crt"), &wanted.signed_by(&key, &issuer)?.pem())?;
+        write_private_file(&format!("{file}.crt"), &desired.signed_by(&key, &issuer)?.pem())?;
         write_private_file(&format!("{file}.key"), &key.serialize_pem())
     }
 }

@@ -1,4 +1,4 @@
-//! The files in k3s' folder `cred`, of which the datastore has a copy.
+//! The files in k3s' directory `cred`, of which the datastore has a copy.
 
 use std::fs;
 
@@ -40,17 +40,18 @@ pub(crate) fn agent_password(options: &Options) -> Result<String> {
     Ok(agent_token(options)?.unwrap_or(password_of_token(&options.token()?).to_owned()))
 }
 
-/// k3s stores the passwords once. Later it writes a changed agent token only to the disk, and refuses that file at its next start.
+/// k3s stores the passwords once. Later it writes a changed agent token only to the disk, and refuses that file at its
+/// next start.
 pub(crate) fn reconcile_passwords(options: &Options) -> Result<()> {
-    let wanted = format!("node:{}", agent_token(options)?.unwrap_or_default());
+    let desired = format!("node:{}", agent_token(options)?.unwrap_or_default());
     let Some(stored) = read_from_datastore(PASSWORDS_FILE)? else {
-        return write_to_disk_and_datastore(PASSWORDS_FILE, &wanted);
+        return write_to_disk_and_datastore(PASSWORDS_FILE, &desired);
     };
     ensure!(
         read_from_disk(PASSWORDS_FILE).is_none_or(|own| own == stored),
         "level=fatal {SERVER_DIR}/cred/passwd newer than datastore and could cause a cluster outage"
     );
-    write_to_disk(PASSWORDS_FILE, &wanted)
+    write_to_disk(PASSWORDS_FILE, &desired)
 }
 
 fn new_encryption_config() -> Result<String> {
@@ -61,7 +62,8 @@ fn new_encryption_config() -> Result<String> {
     ))
 }
 
-/// A server takes the file from the datastore. If there is none, it makes a key, whatever the others have.
+/// Takes the encryption configuration from the datastore. If that has none and `secrets-encryption` is on, generates a
+/// key, whatever the other servers have.
 pub(crate) fn reconcile_encryption(options: &Options) -> Result<()> {
     match read_from_datastore(ENCRYPTION_CONFIG_FILE)? {
         Some(stored) => write_to_disk(ENCRYPTION_CONFIG_FILE, &stored),
@@ -74,7 +76,7 @@ pub(crate) fn reconcile_encryption(options: &Options) -> Result<()> {
     }
 }
 
-/// Both commands change the file on one server only.
+/// Simulates `k3s secrets-encrypt enable` and `rotate-keys`. Both change the file on one server only.
 pub(crate) fn secrets_encrypt(command: &str) -> Result<()> {
     match command {
         "enable" => write_to_disk_and_datastore(ENCRYPTION_CONFIG_FILE, r#"{"providers":[{"identity":{}}]}"#),

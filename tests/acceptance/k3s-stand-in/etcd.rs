@@ -14,16 +14,16 @@ use serde_json::Value;
 
 use crate::SERVER_DIR;
 
-/// How etcd starts where there is no data.
+/// How the embedded etcd starts: as a new cluster, as a forced cluster of one, or as a member of an existing cluster.
 pub(crate) enum StartMode {
     NewCluster,
-    /// With its data, as the only member.
+    /// etcd starts with its data, as the only member.
     ForceNewCluster,
-    /// With these members, or with its data where there are none.
+    /// etcd starts with this initial cluster, or from its data if the string is empty.
     ExistingCluster(String),
 }
 
-/// A member, as a joining server is told.
+/// An entry of the member list, as a joining server receives it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub name: String,
@@ -51,7 +51,8 @@ pub(crate) fn etcd_binary(name: &str) -> Result<PathBuf> {
     Ok(versions.last().context("no etcd 3.6 in /opt/etcd")?.join(name))
 }
 
-/// Runs `etcdctl`; its words.
+/// Runs `etcdctl` against `endpoint`, and returns its standard output. `tls` has the files of the CA, the certificate
+/// and the key.
 pub(crate) fn etcdctl(endpoint: &str, tls: &[Option<String>; 3], arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(etcd_binary("etcdctl")?);
     command
@@ -86,7 +87,8 @@ pub(crate) fn local_etcdctl(arguments: &[&str]) -> Result<String> {
 }
 
 impl EmbeddedEtcd {
-    /// The name is kept, with the eight characters that k3s appends.
+    /// Describes this server's member. Its name is the node's with eight characters appended, as in k3s, and is kept in
+    /// a file.
     pub(crate) fn new(node: &str, address: &str) -> Result<Self> {
         let file = format!("{SERVER_DIR}/db/etcd/name");
         let name = match fs::read_to_string(&file) {
@@ -110,7 +112,8 @@ impl EmbeddedEtcd {
         format!("https://{}:2380", self.address)
     }
 
-    /// Adds itself as a learner through the first member's client URL, as often as it takes. Returns the initial cluster.
+    /// Adds this member as a learner through the first member's client URL, and retries until that succeeds. Returns
+    /// the initial cluster.
     pub(crate) fn join_as_learner(&self, members: impl Fn() -> Result<Vec<Member>>) -> Result<String> {
         loop {
             let mut all = members()?;
@@ -160,9 +163,9 @@ impl EmbeddedEtcd {
         }
     }
 
-    /// Starts etcd; it ends with this program. `removed` becomes true when etcd says that its member was removed.
+    /// Starts etcd; it ends with this program. `removed` becomes true when etcd logs that its member was removed.
     pub(crate) fn start(&self, initial: &StartMode, removed: &Arc<AtomicBool>) -> Result<Child> {
-        let folder = format!("{SERVER_DIR}/db/etcd");
+        let dir = format!("{SERVER_DIR}/db/etcd");
         let tls = format!("{SERVER_DIR}/tls/etcd");
         let forced = matches!(initial, StartMode::ForceNewCluster);
         let (state, cluster) = match initial {
@@ -172,13 +175,13 @@ impl EmbeddedEtcd {
         };
         let loopback = "https://127.0.0.1";
         let client = format!("https://{}:2379", self.address);
-        let trust = |certificate: &str, authority: &str| {
+        let trust = |certificate: &str, ca: &str| {
             format!(
-                "  cert-file: {tls}/{certificate}.crt\n  key-file: {tls}/{certificate}.key\n  client-cert-auth: true\n  trusted-ca-file: {tls}/{authority}.crt\n"
+                "  cert-file: {tls}/{certificate}.crt\n  key-file: {tls}/{certificate}.key\n  client-cert-auth: true\n  trusted-ca-file: {tls}/{ca}.crt\n"
             )
         };
         let text = format!(
-            "name: {name}\ndata-dir: {folder}\nlisten-peer-urls: {loopback}:2380,{peer}\nlisten-client-urls: {loopback}:2379,{client}\n\
+            "name: {name}\ndata-dir: {dir}\nlisten-peer-urls: {loopback}:2380,{peer}\nlisten-client-urls: {loopback}:2379,{client}\n\
              listen-client-http-urls: {loopback}:2382\nlisten-metrics-urls: http://127.0.0.1:2381\n\
              initial-advertise-peer-urls: {peer}\nadvertise-client-urls: {client}\ninitial-cluster: {cluster}\ninitial-cluster-state: {state}\nforce-new-cluster: {forced}\n\
              heartbeat-interval: 500\nelection-timeout: 5000\nsnapshot-count: 10000\nsocket-options:\n  reuse-address: true\n  reuse-port: true\n\
@@ -188,12 +191,12 @@ impl EmbeddedEtcd {
             clients = trust("server-client", "server-ca"),
             peers = trust("peer-server-client", "peer-ca"),
         );
-        fs::write(format!("{folder}/config"), text)?;
+        fs::write(format!("{dir}/config"), text)?;
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL"])
             .arg(etcd_binary("etcd")?)
-            .arg(format!("--config-file={folder}/config"));
+            .arg(format!("--config-file={dir}/config"));
         let mut child = command.stderr(Stdio::piped()).spawn().context("starting etcd")?;
         let (words, removed) = (child.stderr.take().context("no standard error")?, Arc::clone(removed));
         std::thread::spawn(move || {
@@ -223,7 +226,7 @@ impl EmbeddedEtcd {
         Ok(members.collect())
     }
 
-    /// Whether it answers with a quorum behind it; learners don't.
+    /// Whether the local member serves a linearizable read. That needs a quorum, and a learner never does.
     pub(crate) fn is_healthy(&self) -> bool {
         local_etcdctl(&["get", "health"]).is_ok()
     }

@@ -1,8 +1,8 @@
-//! Plays `k3s server` in the acceptance tests: reads k3s' configuration files, makes the certificates that k3s makes, starts a real etcd as
-//! k3s starts its own (addresses as URLs, ports, mutual TLS, times, learners), and answers at 6443 what a joining server asks. There is no
-//! Kubernetes in it.
+//! Simulates `k3s server` in the acceptance tests: reads k3s' configuration files, makes the certificates that k3s
+//! makes, starts a real etcd as k3s starts its own (addresses as URLs, ports, mutual TLS, times, learners), and
+//! responds to joining servers at port 6443. There is no Kubernetes in it.
 
-// It is a program of its own, with words on standard output.
+// It is a separate program, which prints to standard output.
 #![allow(clippy::print_stdout)]
 
 mod certificates;
@@ -117,7 +117,7 @@ fn critical_options(options: &Options) -> CriticalOptions {
     all
 }
 
-/// `K10<sum of the authority>::server:<password>`, or the password alone.
+/// Extracts the password from a token, which is `K10<CA checksum>::server:<password>` or the password alone.
 fn password_of_token(token: &str) -> &str {
     token.rsplit(':').next().unwrap_or(token)
 }
@@ -154,7 +154,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// With `--cluster-reset` it makes its data that of a cluster of one, and ends.
+/// Runs `k3s server`. With `--cluster-reset`, turns the data into that of a cluster of one and exits.
 fn run_server(arguments: &[String]) -> Result<()> {
     let mut options = Options::read()?;
     for flag in arguments.iter().filter_map(|one| one.strip_prefix("--")) {
@@ -181,7 +181,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
     );
     let critical = critical_options(&options);
     let mut initial = StartMode::ExistingCluster(String::new());
-    let (authorities, join) = match options.last_value("server") {
+    let (cas, join) = match options.last_value("server") {
         _ if reset => {
             initial = StartMode::ForceNewCluster;
             (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
@@ -191,7 +191,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
             supervisor::compare_critical_options(url, &token, &credentials::agent_password(&options)?, &critical)?;
             (supervisor::fetch_cas(url, &token)?, Some(url))
         }
-        // As older releases do, without a word of it.
+        // As older releases do, without a message.
         None if options.last_value("cluster-init") == Some("true") || was_removed => {
             initial = StartMode::NewCluster;
             (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
@@ -209,7 +209,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
     ];
     names.extend(options.all_values("tls-san"));
     names.extend(options.all_values("node-external-ip"));
-    authorities.issue_server_certificates(&names)?;
+    cas.issue_server_certificates(&names)?;
     let etcd = EmbeddedEtcd::new(node, &own)?;
     if let Some(url) = join {
         initial = StartMode::ExistingCluster(etcd.join_as_learner(|| supervisor::fetch_members(url, &token))?);
@@ -241,14 +241,14 @@ fn run_server(arguments: &[String]) -> Result<()> {
         if !ready && etcd.is_healthy() {
             ready = true;
             check_secrets(&options, &kept)?;
-            let authorities = snapshots::reconcile_cas(&authorities, restored)?;
+            let cas = snapshots::reconcile_cas(&cas, restored)?;
             credentials::reconcile_passwords(&options)?;
             fs::write(
                 format!("{SERVER_DIR}/token"),
-                format!("{}\n", authorities.join_token(password_of_token(&token))),
+                format!("{}\n", cas.join_token(password_of_token(&token))),
             )?;
             if reset {
-                authorities.write_to_disk()?;
+                cas.write_to_disk()?;
                 child.kill()?;
                 child.wait()?;
                 println!("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.");
@@ -277,7 +277,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
     }
 }
 
-/// The agent starts flannel after k3s has said that it is ready.
+/// Simulates the start of flannel, which the agent begins after k3s has reported that it is ready.
 fn start_flannel(options: &Options) -> Result<()> {
     if options.last_value("disable-agent") != Some("true")
         && options.last_value("flannel-backend") == Some("wireguard-native")
@@ -325,7 +325,7 @@ fn check_secrets(options: &Options, kept: &str) -> Result<()> {
     etcd::local_etcdctl(&["put", &secret, own.trim()]).map(drop)
 }
 
-/// Puts away the data of a member that was removed, as k3s does wherever it finds its note of that.
+/// Moves etcd's data aside if it has the tombstone of a removed member, as k3s does. Returns whether it did.
 fn move_aside_removed_member_data() -> Result<bool> {
     let etcd = format!("{SERVER_DIR}/db/etcd");
     if !Path::new(&etcd).join("tombstone").exists() {
@@ -339,7 +339,7 @@ fn move_aside_removed_member_data() -> Result<bool> {
     Ok(true)
 }
 
-/// k3s on an etcd outside: writes what it would share with other servers, and goes on as long as that answers.
+/// Runs k3s on an external etcd: writes what it would share with other servers, and keeps running.
 fn run_with_datastore(options: &Options, endpoint: &str) -> Result<()> {
     let file = |name| options.last_value(name).map(str::to_owned);
     let tls = [
@@ -376,7 +376,7 @@ fn run_with_datastore(options: &Options, endpoint: &str) -> Result<()> {
     }
 }
 
-/// As `sd_notify` does.
+/// Reports readiness to systemd, as `sd_notify` does.
 fn notify_ready() -> Result<()> {
     let Ok(path) = std::env::var("NOTIFY_SOCKET") else {
         return Ok(());

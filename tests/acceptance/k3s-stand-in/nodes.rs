@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{Options, SERVER_DIR, etcd};
 
-/// k3s' controller may have run on the server that is gone. The next one takes over when this lease ends.
+/// The lease of k3s' controller, which may have run on the server that is gone. The next controller takes over when it
+/// ends.
 const CONTROLLER_LEASE: Duration = Duration::from_secs(45);
-/// While this file exists, the server's API server does not answer.
+/// While this file exists, the server's API server does not respond.
 const API_DOWN_FILE: &str = "/run/stand-in-api-down";
 
 fn datastore_value(key: &str) -> Result<String> {
@@ -27,7 +28,8 @@ fn node_address_and_member(object: &str) -> Result<Option<(String, String)>> {
         .map(|(address, member)| (address.to_owned(), member.to_owned())))
 }
 
-/// The network policy controller reads the Node before the kubelet has renewed its address.
+/// Records this server's Node. As in k3s, the network policy controller reads the Node before the kubelet has renewed
+/// its address.
 pub(crate) fn register_node(options: &Options, node: &str, own: &str) -> Result<()> {
     if options.last_value("disable-agent") == Some("true") {
         return Ok(());
@@ -75,7 +77,8 @@ fn member_id_of_node(object: &str) -> Result<Option<String>> {
     Ok(listed.and_then(|line| line.split(',').next()).map(str::to_owned))
 }
 
-/// `get` prints the InternalIP of a Node, and whether it is being deleted. `delete` of a Node leaves the rest to [`finalize_deleted_nodes`].
+/// `get` prints the InternalIP of a Node, and whether it is being deleted. `delete` of a Node leaves the rest to
+/// [`finalize_deleted_nodes`].
 pub(crate) fn kubectl(arguments: &[String]) -> Result<()> {
     ensure!(
         !std::fs::exists(API_DOWN_FILE)?,

@@ -1,4 +1,4 @@
-//! k3s' snapshots, and the copy of the authorities in the datastore, which a restore brings back.
+//! k3s' snapshots, and the copy of the CAs in the datastore, which a restore brings back.
 
 use std::fs;
 use std::process::Command;
@@ -49,7 +49,8 @@ pub(crate) fn restore(options: &Options) -> Result<bool> {
     Ok(true)
 }
 
-/// The authorities of the datastore. Only a restore replaces those on the disk.
+/// Returns the CAs in the datastore, and stores `own` there if it has none. Only after a restore may they differ from
+/// those on the disk.
 pub(crate) fn reconcile_cas(own: &ClusterCas, restored: bool) -> Result<ClusterCas> {
     let stored = etcd::local_etcdctl(&["get", "--consistency=s", "--print-value-only", CAS_KEY])?;
     if stored.trim().is_empty() {

@@ -22,9 +22,9 @@ fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// What the supervisor answers, and to whom.
+/// The data that the supervisor serves, and the passwords that it accepts.
 struct SupervisorState {
-    /// `None` with a datastore.
+    /// The embedded etcd, or `None` if k3s uses an external datastore.
     etcd: Option<Arc<EmbeddedEtcd>>,
     password: String,
     agents_password: String,
@@ -33,14 +33,14 @@ struct SupervisorState {
 
 /// Serves in the background, and ends the program if that fails.
 pub(crate) fn start(options: &Options, etcd: Option<Arc<EmbeddedEtcd>>) -> Result<()> {
-    let answers = Arc::new(SupervisorState {
+    let responses = Arc::new(SupervisorState {
         etcd,
         password: password_of_token(&options.token()?).to_owned(),
         agents_password: credentials::agent_password(options)?,
         critical: critical_options(options),
     });
     std::thread::spawn(move || {
-        if let Err(error) = listen(&answers) {
+        if let Err(error) = listen(&responses) {
             eprintln!("level=fatal {error:#}");
             std::process::exit(1);
         }
@@ -48,8 +48,9 @@ pub(crate) fn start(options: &Options, etcd: Option<Arc<EmbeddedEtcd>>) -> Resul
     Ok(())
 }
 
-/// Serves for ever. `/cacerts` has its own port without TLS, since the client has no authority yet. The token verifies the answer.
-fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
+/// Serves requests forever. `/cacerts` is served without TLS, since the client has no CA yet. The client verifies that
+/// response with the token.
+fn listen(responses: &Arc<SupervisorState>) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(format!("{SERVER_DIR}/tls/{name}"));
     let chain: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(read("serving.crt")?.as_bytes()).collect::<Result<_, _>>()?;
@@ -61,9 +62,9 @@ fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
     let configuration = Arc::new(configuration);
     let listener = TcpListener::bind("0.0.0.0:6443").context("port 6443")?;
     for stream in listener.incoming().flatten() {
-        let (configuration, answers) = (Arc::clone(&configuration), Arc::clone(answers));
+        let (configuration, responses) = (Arc::clone(&configuration), Arc::clone(responses));
         std::thread::spawn(move || {
-            if let Err(error) = handle_connection(stream, configuration, &answers) {
+            if let Err(error) = handle_connection(stream, configuration, &responses) {
                 eprintln!("level=info at 6443: {error:#}");
             }
         });
@@ -71,7 +72,11 @@ fn listen(answers: &Arc<SupervisorState>) -> Result<()> {
     Ok(())
 }
 
-fn handle_connection(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &SupervisorState) -> Result<()> {
+fn handle_connection(
+    mut stream: TcpStream,
+    configuration: Arc<ServerConfig>,
+    responses: &SupervisorState,
+) -> Result<()> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     let mut first = [0u8; 1];
     stream.peek(&mut first)?;
@@ -93,13 +98,13 @@ fn handle_connection(mut stream: TcpStream, configuration: Arc<ServerConfig>, an
         if line.trim().is_empty() {
             break;
         }
-        is_server |= line.trim().eq_ignore_ascii_case(&header("server", &answers.password));
+        is_server |= line.trim().eq_ignore_ascii_case(&header("server", &responses.password));
         is_agent |= line
             .trim()
-            .eq_ignore_ascii_case(&header("node", &answers.agents_password));
+            .eq_ignore_ascii_case(&header("node", &responses.agents_password));
     }
-    let body = match (request.split(' ').nth(1), &answers.etcd) {
-        (Some("/v1-k3s/config"), _) if is_agent => Some(serde_json::to_string(&answers.critical)?),
+    let body = match (request.split(' ').nth(1), &responses.etcd) {
+        (Some("/v1-k3s/config"), _) if is_agent => Some(serde_json::to_string(&responses.critical)?),
         (Some("/v1-k3s/server-bootstrap"), _) if is_server => Some(serde_json::to_string(&ClusterCas::load()?)?),
         (Some("/db/info"), Some(etcd)) if is_server => Some(serde_json::to_string(&etcd.members()?)?),
         _ => None,
@@ -127,7 +132,7 @@ fn dial(url: &str) -> Result<(TcpStream, String)> {
     ))
 }
 
-/// The authority of the server to join, if it is the one that the token speaks of.
+/// Fetches the CA certificate of the server at `url`. Fails if it does not match the checksum in the token.
 fn fetch_server_ca(url: &str, token: &str) -> Result<String> {
     let (mut stream, _) = dial(url)?;
     stream.write_all(b"GET /cacerts HTTP/1.0\r\n\r\n")?;
@@ -165,15 +170,15 @@ fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
     Ok(body.to_owned())
 }
 
-/// Fetches the authorities that a joining server needs to issue certificates itself.
+/// Fetches the CAs that a joining server needs to issue certificates itself.
 pub(crate) fn fetch_cas(url: &str, token: &str) -> Result<ClusterCas> {
-    let authorities: ClusterCas = serde_json::from_str(&get_as_server(url, "/v1-k3s/server-bootstrap", token)?)?;
-    authorities.refuse_other_cas_on_disk()?;
-    authorities.write_to_disk()?;
-    Ok(authorities)
+    let cas: ClusterCas = serde_json::from_str(&get_as_server(url, "/v1-k3s/server-bootstrap", token)?)?;
+    cas.refuse_other_cas_on_disk()?;
+    cas.write_to_disk()?;
+    Ok(cas)
 }
 
-/// k3s refuses a server whose options differ from those of the server that it joins through.
+/// Fails if this server's critical options differ from those of the server that it joins through, as k3s does.
 pub(crate) fn compare_critical_options(
     url: &str,
     token: &str,

@@ -10,7 +10,7 @@ use crate::harness::reinstall::{HostKey, reinstall};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "a3"];
 
-/// One network, whose hosts answer ARP only for the addresses of its interface, as in a cloud.
+/// A lab of one network, whose hosts respond to ARP only for the addresses of that network's interface, as in a cloud.
 fn single_network_lab(test: &str) -> Result<Lab> {
     let third = HostSpec::new("a3", "A", [10, 0, 0, 13]).one_to_one([203, 0, 113, 13]);
     let lab = LabSpec::standard(&lab_prefix(test))
@@ -26,7 +26,7 @@ fn prepare_host(lab: &Lab, host: &str) -> Result<()> {
     install_k3s_binary(lab, host)
 }
 
-/// Only SSH uses the public addresses.
+/// Renders a configuration whose servers have only private addresses. Only SSH uses the public ones.
 fn config_with_private_addresses(lab: &Lab, hosts: &[&str]) -> Result<String> {
     let mut k3s = K3sConfiguration::new(lab, hosts)?;
     for server in k3s.base.servers.values_mut() {
@@ -42,7 +42,8 @@ fn reinstall_at_address(lab: &mut Lab, host: &str, last: u8) -> Result<()> {
     prepare_host(lab, host)
 }
 
-/// Exactly the three vote, with these addresses. Each reaches what the others advertise.
+/// Checks that exactly the three hosts vote, at 10.0.0.N for each N in `addresses`, and that each reaches the addresses
+/// that the others advertise.
 fn assert_member_addresses(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
     let voters: Vec<String> = assert_one_cluster(lab, &HOSTS)?.into_values().collect();
     assert_eq!(voters, addresses.map(|last| format!("10.0.0.{last}")));
@@ -59,7 +60,8 @@ fn assert_member_addresses(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
     Ok(())
 }
 
-/// Runs steps with the state that the last ones have left. A `Terraform` borrows the lab, whose addresses change in between.
+/// Runs `steps` in a new working directory with `state`, and stores the resulting state there. A `Terraform` borrows
+/// the lab, whose addresses change between the calls.
 fn with_state(lab: &Lab, state: &mut String, steps: impl FnOnce(&Terraform<'_>) -> Result<()>) -> Result<()> {
     let terraform = Terraform::new(lab, "1.15")?;
     terraform.write_config_and_init(&config_with_private_addresses(lab, &HOSTS)?)?;

@@ -1,11 +1,11 @@
-//! The program of k3s is replaced on a server by other means.
+//! The k3s binary on a server is replaced outside Terraform.
 
 use super::*;
 use crate::harness::extent::TestExtent;
 use crate::harness::observe::run_on;
 use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
 
-/// Puts another file in the place of a program, which still is k3s.
+/// Replaces a k3s binary on a1 with one that still works, but has another checksum.
 fn alter_binary(lab: &Lab, program: &str) -> Result<()> {
     let script = format!("cp {program} {program}.new; printf x >>{program}.new; mv {program}.new {program}");
     lab.exec("a1", &script)?.ok().map(drop)

@@ -1,4 +1,4 @@
-//! Certificates of k3s' etcd that have ended. k3s issues others when it starts.
+//! Expired certificates of k3s' etcd. k3s issues new ones when it starts.
 
 use super::*;
 use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
@@ -6,19 +6,19 @@ use crate::security::certificates::reissue_script;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// Leaves the certificates of the etcd on a host so many days. Connections that are there go on.
+/// Reissues the certificates of k3s' etcd on a host so that they expire in `days` days. Existing connections stay open.
 fn set_certificate_days_left(lab: &Lab, host: &str, days: i32) -> Result<()> {
-    for (file, authority) in [
+    for (file, ca) in [
         ("server-client", "server-ca"),
         ("client", "server-ca"),
         ("peer-server-client", "peer-ca"),
     ] {
         let script = format!(
-            "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {authority}.crt $d/ca.crt; cp {authority}.key $d/ca.key; {}",
+            "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {ca}.crt $d/ca.crt; cp {ca}.key $d/ca.key; {}",
             reissue_script(file, days)
         );
-        let said = lab.exec(host, &script)?.ok()?;
-        ensure!(said.contains("will expire"), "{said}");
+        let output = lab.exec(host, &script)?.ok()?;
+        ensure!(output.contains("will expire"), "{output}");
     }
     Ok(())
 }
@@ -33,7 +33,8 @@ fn one_apply_renews_expired_certificates() -> Result<()> {
     terraform.apply()?;
     k3s_etcdctl(&lab, "a1", "put kept yes")?;
 
-    // Those of one server, then of all, with other options to apply besides; then of all again, with no connection left between members.
+    // Those of one server, then of all, with other options to apply besides; then of all again, with no connection left
+    // between members.
     let other = three.clone().with_server("config", servers::k3s_config_hcl("", "", ""));
     for (what, hosts, configuration, cut) in [
         ("one", &HOSTS[1..2], &three, false),

@@ -1,4 +1,4 @@
-//! The other way: k3s without an etcd of its own, on one of `etcd_member`s.
+//! k3s without an embedded etcd, with a cluster of `etcd_member` resources as its datastore.
 
 use sha2::{Digest as _, Sha256};
 
@@ -6,10 +6,10 @@ use super::*;
 use crate::harness::background_server::BackgroundServer;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
-/// Of the web server's user.
+/// The password of the web server's user.
 const WEB_PASSWORD: &str = "p@ss/that is in no state";
 
-/// Serves the program to hosts that fetch it themselves.
+/// A web server with the k3s binary, for hosts that download it themselves.
 struct WebServer {
     _process: BackgroundServer,
     url: String,
@@ -20,12 +20,12 @@ impl WebServer {
     fn start(lab: &Lab) -> Result<Self> {
         let program = k3s_binary()?;
         let sha256 = format!("{:x}", Sha256::digest(std::fs::read(&program)?));
-        let folder = program.parent().context("the program is in no folder")?;
+        let dir = program.parent().context("the program is in no folder")?;
         let name = program
             .file_name()
             .context("the program has no name")?
             .to_string_lossy();
-        let (serving, url) = BackgroundServer::serve_files(lab, folder, 8000, HOSTS[0], &format!("ci:{WEB_PASSWORD}"))?;
+        let (serving, url) = BackgroundServer::serve_files(lab, dir, 8000, HOSTS[0], &format!("ci:{WEB_PASSWORD}"))?;
         Ok(Self {
             _process: serving,
             url: format!("{}/{name}", url.replace("://", "://ci@")),

@@ -1,5 +1,6 @@
-//! Pods and their network. A network namespace plays the pod of a node. The interfaces and routes are those that flannel makes of a node's options,
-//! on the kernel's VXLAN and on wireguard-go. Like flannel, this deletes no interface.
+//! Pods and their network. A network namespace plays the pod of a node. The interfaces and routes are those that
+//! flannel makes of a node's options, on the kernel's VXLAN and on wireguard-go. Like flannel, this deletes no
+//! interface.
 
 use super::*;
 use crate::harness::observe::run_on;
@@ -19,7 +20,7 @@ const POD_NFT_RULES: &str = "table ip pods {
 /// A server or an agent, with the options that flannel reads.
 pub(super) struct Node<'a> {
     pub host: &'a str,
-    /// Its pods are in 10.42.NUMBER.0/24.
+    /// The N of the node's pod subnet, 10.42.N.0/24.
     pod_subnet_number: usize,
     options: BTreeMap<String, String>,
 }
@@ -56,7 +57,7 @@ impl<'a> Node<'a> {
         })
     }
 
-    /// An agent has the example's options, and takes those of flannel from a server.
+    /// An agent node with the options of the example, which takes its flannel options from `server`.
     pub(super) fn agent(lab: &Lab, host: &'a str, server: &Self) -> Result<Self> {
         let mut options = server.options.clone();
         options.retain(|name, _| ["flannel-backend", "flannel-external-ip"].contains(&name.as_str()));
@@ -77,7 +78,8 @@ impl<'a> Node<'a> {
         self.options.get(name).map(String::as_str)
     }
 
-    /// The address that k3s puts into the `kubernetes` Service for a server, and at which metrics-server dials a kubelet.
+    /// The address that k3s puts into the `kubernetes` Service for a server, and at which metrics-server dials a
+    /// kubelet.
     pub(super) fn advertised_address(&self) -> Result<&str> {
         let names = ["advertise-address", "node-external-ip", "node-ip"];
         names
@@ -90,7 +92,8 @@ impl<'a> Node<'a> {
         self.option("flannel-backend") == Some("wireguard-native")
     }
 
-    /// Makes its interfaces. Returns the address and the key, or the hardware address, that flannel publishes.
+    /// Creates the node's flannel interfaces. Returns what flannel publishes: the address, and the WireGuard key or the
+    /// hardware address.
     fn start_flannel(&self, lab: &Lab) -> Result<(String, String)> {
         let number = self.pod_subnet_number;
         let device = match self.option("flannel-iface") {
@@ -138,7 +141,7 @@ impl<'a> Node<'a> {
         Ok((published, run_on(lab, self.host, &script)?))
     }
 
-    /// Runs a command in its pod.
+    /// Runs a command in this node's pod.
     pub(super) fn run_in_pod(&self, lab: &Lab, command: &str) -> Result<String> {
         run_on(lab, self.host, &format!("ip netns exec pod {command}"))
     }
@@ -167,7 +170,8 @@ pub(super) fn start_flannel_on_all(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> 
     Ok(())
 }
 
-/// Each pod reaches the pod of every other node with full packets, and its kubelet. Nothing has crossed a public network in clear.
+/// Checks that each pod reaches the pod of every other node with full-size packets, and its kubelet, and that no packet
+/// crossed a public network unencrypted.
 pub(super) fn assert_pods_reach_each_other(lab: &Lab, nodes: &[Node<'_>]) -> Result<()> {
     for node in nodes {
         let size = node.run_in_pod(lab, "cat /sys/class/net/eth0/mtu")?.parse::<u32>()? - 28;
@@ -185,7 +189,8 @@ pub(super) fn assert_pods_reach_each_other(lab: &Lab, nodes: &[Node<'_>]) -> Res
     Ok(())
 }
 
-/// Each pod and each node reaches every API server, directly and through the `kubernetes` Service. Rules of nftables play kube-proxy.
+/// Checks that each pod and each node reaches every API server, directly and through the `kubernetes` Service. nftables
+/// rules simulate kube-proxy.
 pub(super) fn assert_pods_reach_api_servers(lab: &Lab, nodes: &[Node<'_>], servers: &[&str]) -> Result<()> {
     for node in nodes {
         for server in nodes.iter().filter(|node| servers.contains(&node.host)) {

@@ -1,4 +1,4 @@
-//! The guide on k3s, word by word: back from data that was set aside, and on from one server.
+//! Follows the k3s operations guide exactly: bringing back data that was moved aside, and recovering from one server.
 
 use super::*;
 use crate::harness::doc_page::PageSection;
@@ -11,8 +11,8 @@ const GUIDE_PATH: &str = "docs/guides/k3s-operations.md";
 /// Runs the guide's commands on the server whose data the cluster recovers from.
 fn recover_from_host(lab: &Lab, host: &str) -> Result<()> {
     let mut section = PageSection::of_page(GUIDE_PATH, "Recover from quorum loss")?;
-    let said = run_on(lab, host, &format!("set -e\n{}", section.next_block("shell")?))?;
-    ensure!(said.contains("membership has been reset"), "{said}");
+    let output = run_on(lab, host, &format!("set -e\n{}", section.next_block("shell")?))?;
+    ensure!(output.contains("membership has been reset"), "{output}");
     section.assert_all_blocks_used()
 }
 
@@ -46,15 +46,15 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
         &format!("mv /var/lib/rancher/k3s/storage {}", aside_on("a2")?),
     )?;
 
-    let said = terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_contains_all(
-        &said,
+        &output,
         &[
             "Code: founded-empty",
             "see \"Recover data that was moved aside\" in the guide \"k3s operations\"",
         ],
     )?;
-    // The oldest that lies there is the one before it was founded empty.
+    // The oldest directory is the one from before the empty bootstrap.
     let on_with_aside = |host: &str, block: &str| {
         let block = block.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", &aside_on(host)?);
         run_on(&lab, host, &format!("set -e\n{block}"))

@@ -80,8 +80,8 @@ fn the_server_whose_private_link_to_the_leader_is_down_is_named() -> Result<()> 
 
 fn make_leader(lab: &Lab, hosts: &[&str], leader: &str) -> Result<()> {
     eventually(&format!("{leader} leads"), || {
-        let said: Value = serde_json::from_str(&k3s_etcdctl(lab, leader, "endpoint status -w json")?)?;
-        let status = &said[0]["Status"];
+        let output: Value = serde_json::from_str(&k3s_etcdctl(lab, leader, "endpoint status -w json")?)?;
+        let status = &output[0]["Status"];
         let own = status["header"]["member_id"].as_u64().context("no ID")?;
         // Only the current leader accepts the request.
         let hands_over = |host: &&str| k3s_etcdctl(lab, host, &format!("move-leader {own:x}")).is_ok();

@@ -1,4 +1,5 @@
-//! k3s clusters that earlier releases have made. The folders `kept` and `kept-agent-token` have their states and the files of their servers.
+//! k3s clusters that earlier releases have made. The directories `kept` and `kept-agent-token` have their states and
+//! the files of their servers.
 
 use std::fs;
 use std::path::Path;
@@ -41,7 +42,8 @@ fn an_older_provider_makes_the_kept_cluster() -> Result<()> {
     Ok(())
 }
 
-/// The kept files have no data, so k3s founds and joins once more, with the release's guard and options.
+/// Puts the fixture's files on the servers and starts k3s. The files have no data, so k3s bootstraps and joins once
+/// more, with the release's guard and options.
 fn start_from_fixture(lab: &Lab, kept: &Path) -> Result<()> {
     for host in HOSTS {
         restore_server_files(lab, host, &kept.join("servers").join(host), Path::new("/"))?;

@@ -14,7 +14,7 @@ struct Layout {
     agents: &'static [&'static str],
 }
 
-/// One cluster goes through them in this order, so its old servers change from VXLAN to WireGuard.
+/// The layouts that one cluster goes through, in this order, so that its first servers change from VXLAN to WireGuard.
 const LAYOUTS: [Layout; 3] = [
     Layout {
         name: "one network",

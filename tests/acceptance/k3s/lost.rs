@@ -83,7 +83,7 @@ fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Re
         .run_with_codes("apply", &[])?
         .expect_refusal("k3s-no-permit", &[])?;
     terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "false");
-    // The judge knows a server by its name.
+    // The checker knows a server by its name.
     let replaced = terraform.start_in_background(&["apply", "-auto-approve", "-replace=etcd_k3s_cluster.main"])?;
     replaced.wait()?.ok()?;
     ensure!(super::voter_addresses(&lab, "a2")?["a1"] == "10.0.0.12");

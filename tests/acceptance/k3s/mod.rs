@@ -1,4 +1,4 @@
-//! k3s with embedded etcd across networks. The program is the stand-in of the lab, unless `K3S_BIN` names a real one.
+//! k3s with embedded etcd across networks. The tests run a stand-in for k3s, unless `K3S_BIN` names a real one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -45,29 +45,29 @@ mod translation;
 mod volumes;
 
 const ETCD_VERSION: &str = "3.6.16";
-/// Where the tests put the program on hosts, and a later version of it.
+/// The path on the hosts at which the tests install k3s. [`NEXT_K3S_BINARY`] is that of a later version.
 const K3S_BINARY: &str = "/opt/k3s-bin/k3s";
 const NEXT_K3S_BINARY: &str = "/opt/k3s-bin/next/k3s";
 const NEXT_VERSION: &str = "v1.36.4+stand-in";
 
-/// The real program, where there is one.
+/// The path of a real k3s from `K3S_BIN`, if that is set.
 fn real_k3s_binary() -> Option<PathBuf> {
     std::env::var_os("K3S_BIN")
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
 }
 
-/// The program that the tests run.
+/// The local path of the k3s that the tests run: the real one if there is one, or else the stand-in.
 fn k3s_binary() -> Result<PathBuf> {
     real_k3s_binary().map_or_else(|| stripped_copy(env!("CARGO_BIN_EXE_k3s-stand-in")), Ok)
 }
 
-/// A lab with the program on every host, its sites 50 ms apart and their routers without hairpin.
+/// Starts a lab with k3s on every host. Its sites are 50 ms apart, and their routers have no hairpin NAT.
 fn k3s_lab(test: &str, hosts: &[&str]) -> Result<Lab> {
     k3s_lab_with_interfaces(test, hosts, &[])
 }
 
-/// The same, and the hosts of `two_interfaces` have their public address on an interface.
+/// Like [`k3s_lab`], but the hosts in `two_interfaces` have their public address on an interface.
 fn k3s_lab_with_interfaces(test: &str, hosts: &[&str], two_interfaces: &[&str]) -> Result<Lab> {
     let builder = LabSpec::standard(&lab_prefix(test))
         .hairpin(Hairpin::Dropped)
@@ -112,13 +112,13 @@ impl StepTimer {
     }
 }
 
-/// A k3s cluster `main` of these hosts as a user writes it, with places where a test can put something else.
+/// The Terraform configuration of the k3s cluster `main`, in which a test can override any argument.
 #[derive(Clone)]
 struct K3sConfiguration {
     base: Configuration,
     cluster_arguments: BTreeMap<String, String>,
     server_arguments: BTreeMap<String, String>,
-    /// The servers that run k3s, if not all of them.
+    /// The servers that run k3s. `None` means all of them.
     k3s_hosts: Option<Vec<String>>,
     extra_hcl: String,
 }
@@ -228,7 +228,7 @@ fn k3s_etcdctl(lab: &Lab, host: &str, arguments: &str) -> Result<String> {
     .with_context(|| format!("etcdctl {arguments} on {host}"))
 }
 
-/// The voters' names of servers and addresses in their peer URLs, as the host's member has them.
+/// Maps each voter's server name to the address in its peer URL, from the member list on this host.
 fn voter_addresses(lab: &Lab, host: &str) -> Result<BTreeMap<String, String>> {
     let listed: Value = serde_json::from_str(&k3s_etcdctl(lab, host, "member list -w json")?)?;
     let members = listed["members"].as_array().cloned().unwrap_or_default();
@@ -270,12 +270,12 @@ fn assert_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, Stri
     Ok(all)
 }
 
-/// The same, once that is so.
+/// Waits until exactly these hosts vote, and each one reads the writes of every other.
 fn wait_for_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<()> {
     eventually("one cluster", || assert_one_cluster(lab, hosts).map(|_| true))
 }
 
-/// The addresses to which packets of the host's connections with port 2380 really go, as its connection tracking has them or else `ss`.
+/// The addresses to which the host has established connections on port 2380, according to `ss`.
 fn connected_peer_addresses(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
     let text = lab.exec(host, "ss -Htn state established dport = :2380")?.ok()?;
     let peers = text.lines().filter_map(|line| {
@@ -287,7 +287,7 @@ fn connected_peer_addresses(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
     Ok(peers.collect())
 }
 
-/// The leftovers of a destroy; empty if there are none.
+/// What a destroyed k3s cluster has left on the host. Empty if there is nothing.
 fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files '*k3s*'; systemctl --no-legend --all list-units '*k3s*'
         nft list tables | grep etcd_k3s; ip -4 -o address show dev lo | grep -v 127.0.0.1; ls -d /etc/etcd-k3s /run/etcd-k3s /etc/rancher /var/lib/rancher* 2>/dev/null

@@ -6,9 +6,9 @@ const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 /// The files, rules and k3s process of each host.
 fn host_files_and_processes(lab: &Lab) -> Result<Vec<String>> {
-    let look =
+    let probe =
         "cd /etc/etcd-k3s && find . -type f | sort | xargs sha256sum; nft list ruleset; systemctl show -p MainPID k3s";
-    HOSTS.iter().map(|host| lab.exec(host, look)?.ok()).collect()
+    HOSTS.iter().map(|host| lab.exec(host, probe)?.ok()).collect()
 }
 
 #[test]
@@ -33,9 +33,12 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     }
     terraform.write_file("main.tf", &swapped.render())?;
     for _ in 0..2 {
-        let said = terraform.apply_expecting_failure()?;
-        ensure!(said.contains("Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") leads to the machine that holds the member b1"), "{said}");
-        ensure!(said.contains("leads to the machine that holds the member a1"), "{said}");
+        let output = terraform.apply_expecting_failure()?;
+        ensure!(output.contains("Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") leads to the machine that holds the member b1"), "{output}");
+        ensure!(
+            output.contains("leads to the machine that holds the member a1"),
+            "{output}"
+        );
         ensure!(host_files_and_processes(&lab)? == before, "something was changed");
     }
 
@@ -49,11 +52,11 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     }
     terraform.write_file("main.tf", &crossed.render())?;
     for _ in 0..2 {
-        let said = terraform.apply_expecting_failure()?;
+        let output = terraform.apply_expecting_failure()?;
         ensure!(
-            said.contains("has the public_address 203.0.113.12, at which the member of a2 answers")
-                && said.contains("has the public_address 203.0.113.11, at which the member of a1 answers"),
-            "{said}"
+            output.contains("has the public_address 203.0.113.12, at which the member of a2 answers")
+                && output.contains("has the public_address 203.0.113.11, at which the member of a1 answers"),
+            "{output}"
         );
         ensure!(host_files_and_processes(&lab)? == before, "something was changed");
     }
@@ -64,12 +67,12 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     terraform.run(&["state", "rm", "etcd_k3s_server.this[\"b1\"]"])?.ok()?;
     let two = K3sConfiguration::new(&lab, &HOSTS[..2])?;
     terraform.write_file("main.tf", &two.render())?;
-    let mut said = String::new();
+    let mut output = String::new();
     for _ in 0..3 {
-        said = terraform.apply_expecting_failure()?;
+        output = terraform.apply_expecting_failure()?;
         ensure!(
-            said.contains("Server b1 can't be removed: the cluster still lists its member"),
-            "{said}"
+            output.contains("Server b1 can't be removed: the cluster still lists its member"),
+            "{output}"
         );
         ensure!(host_files_and_processes(&lab)? == before, "something was changed");
     }
@@ -85,15 +88,18 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
         "left on b1: {}",
         leftovers(&lab, "b1")?
     );
-    ensure!(said.contains("etcdctl --endpoints=https://127.0.0.1:2379"), "{said}");
+    ensure!(
+        output.contains("etcdctl --endpoints=https://127.0.0.1:2379"),
+        "{output}"
+    );
 
     // The second one, by hand.
     terraform.write_file("main.tf", &three.render())?;
     terraform.apply()?;
     terraform.run(&["state", "rm", "etcd_k3s_server.this[\"b1\"]"])?.ok()?;
     terraform.write_file("main.tf", &two.render())?;
-    let said = terraform.apply_expecting_failure()?;
-    let (_, rest) = said.split_once("Run as root on a1:").context("no command")?;
+    let output = terraform.apply_expecting_failure()?;
+    let (_, rest) = output.split_once("Run as root on a1:").context("no command")?;
     let (command, _) = rest.split_once("Then apply again").context("no end of the command")?;
     lab.exec(
         "a1",

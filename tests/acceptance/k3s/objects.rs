@@ -1,4 +1,5 @@
-//! Servers that are created before they are destroyed, a cluster at another address in the configuration, and one that is protected.
+//! Servers that are created before they are destroyed, a cluster at another address in the configuration, and one that
+//! is protected.
 
 use super::*;
 use crate::changes::deposed::{DEPENDENT_RESOURCE_HCL, apply_with_parallelism, kill_between_creates_and_deletes};
@@ -38,7 +39,7 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(planned.contains("4 to import, 0 to add"), "{planned}");
 
-    // The blocks are taken as they are said.
+    // The blocks are used as the error prints them.
     terraform.write_file(
         "main.tf",
         &(text.clone() + &crate::messages::advice::import_blocks(&refused.stderr)?),
@@ -118,10 +119,10 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
             .collect();
         let mut apply = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
         apply.extend(addresses.iter().map(String::as_str));
-        let said = terraform.run(&apply)?.ok()?;
+        let output = terraform.run(&apply)?.ok()?;
         ensure!(
-            said.contains(&format!("{0} added, 0 changed, {0} destroyed", replaced.len())),
-            "{said}"
+            output.contains(&format!("{0} added, 0 changed, {0} destroyed", replaced.len())),
+            "{output}"
         );
         assert_one_cluster(&lab, &HOSTS)?;
         ensure!(processes()? == before, "k3s was restarted");
@@ -140,9 +141,12 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
             lab.power_off("b1")?;
             terraform.checker.allow_degraded_on("machine-not-checked");
         }
-        let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
-        let said = said.ok()?;
-        ensure!(said.contains("on server b1 was not removed"), "down: {down}: {said}");
+        let output = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
+        let output = output.ok()?;
+        ensure!(
+            output.contains("on server b1 was not removed"),
+            "down: {down}: {output}"
+        );
         if down {
             lab.power_on("b1")?;
         }
@@ -156,8 +160,8 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
         .replace("\"etcd_k3s_server\" \"this\"", "\"etcd_k3s_server\" \"other\"");
     for text in [named, three.render()] {
         terraform.write_file("main.tf", &text)?;
-        let said = terraform.apply()?;
-        ensure!(said.contains("3 added, 0 changed, 3 destroyed"), "{said}");
+        let output = terraform.apply()?;
+        ensure!(output.contains("3 added, 0 changed, 3 destroyed"), "{output}");
         ensure!(processes()? == before, "k3s was restarted");
         assert_one_cluster(&lab, &HOSTS)?;
         terraform.assert_empty_plan()?;
@@ -165,24 +169,24 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
 
     let refused = |text: &str, arguments: &[&str]| -> Result<String> {
         terraform.write_file("main.tf", text)?;
-        let said = terraform.run(&[&["plan", "-input=false", "-no-color"], arguments].concat())?;
-        ensure!(!said.success(), "{}", said.stdout);
-        Ok(said.stderr.split_whitespace().collect::<Vec<_>>().join(" "))
+        let output = terraform.run(&[&["plan", "-input=false", "-no-color"], arguments].concat())?;
+        ensure!(!output.success(), "{}", output.stdout);
+        Ok(output.stderr.split_whitespace().collect::<Vec<_>>().join(" "))
     };
     let elsewhere = three
         .render()
         .replace("\"etcd_k3s_cluster\" \"main\"", "\"etcd_k3s_cluster\" \"other\"");
     let elsewhere = elsewhere.replace("etcd_k3s_cluster.main", "etcd_k3s_cluster.other");
-    let said = refused(
+    let output = refused(
         &elsewhere.replace("deletion_protection = true", "deletion_protection = false"),
         &[],
     )?;
     ensure!(
-        said.contains("Code: cluster-replaced-by-empty") && said.contains("from = etcd_k3s_cluster.<old>"),
-        "{said}"
+        output.contains("Code: cluster-replaced-by-empty") && output.contains("from = etcd_k3s_cluster.<old>"),
+        "{output}"
     );
-    let said = refused(&three.render(), &["-destroy"])?;
-    ensure!(said.contains("is protected from being"), "{said}");
+    let output = refused(&three.render(), &["-destroy"])?;
+    ensure!(output.contains("is protected from being"), "{output}");
     ensure!(processes()? == before, "k3s was restarted");
     let free = three.with_cluster("deletion_protection", "false");
     terraform.write_file("main.tf", &free.render())?;
@@ -193,8 +197,8 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
         .render()
         .replace("\"etcd_k3s_server\" \"this\"", "\"etcd_k3s_server\" \"other\"");
     terraform.write_file("main.tf", &named)?;
-    let said = apply_with_parallelism(&terraform, 1)?;
-    ensure!(said.contains("3 added, 0 changed, 3 destroyed"), "{said}");
+    let output = apply_with_parallelism(&terraform, 1)?;
+    ensure!(output.contains("3 added, 0 changed, 3 destroyed"), "{output}");
     assert_one_cluster(&lab, &HOSTS)?;
     ensure!(
         k3s_etcdctl(&lab, "b1", "get /kept")?.contains("kept\nkept"),
@@ -206,7 +210,7 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
     eprintln!("{written}");
     written.assert_nothing_lost()?;
 
-    // Stopped k3s holds what a new cluster would set aside.
+    // Stopped k3s holds what a new cluster would move aside.
     for host in HOSTS {
         lab.exec(host, "systemctl stop k3s")?.ok()?;
     }

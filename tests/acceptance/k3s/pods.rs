@@ -104,7 +104,7 @@ fn an_installed_binary_gets_the_selinux_label_of_k3s_at_each_start() -> Result<(
     Ok(())
 }
 
-/// An `ip` for which WireGuard works, except for the interface with this name.
+/// Installs a fake `ip` on the host, with which WireGuard works except for the interface `name`.
 pub(super) fn fake_wireguard_failure(lab: &Lab, host: &str, name: &str) -> Result<()> {
     let ip = format!(
         "#!/bin/sh\ncase $* in *' {name}'*) exit 2 ;; *etcd-k3s-try* | *wireguard) exit 0 ;; esac\nexec /usr/bin/ip \"$@\"\n"
@@ -127,8 +127,8 @@ fn wireguard_is_tested_and_an_exit_after_ready_is_a_failure() -> Result<()> {
         .expect_refusal("k3s-no-wireguard", &["modprobe wireguard"])?;
     run_on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
     fake_wireguard_failure(&lab, "a1", "flannel-wg")?;
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("flannel exited"), "{said}");
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("flannel exited"), "{output}");
     fake_wireguard_failure(&lab, "a1", "nothing")?;
     terraform.apply().map(drop)
 }

@@ -1,4 +1,4 @@
-//! k3s on servers and networks as they are, and after changes by hand.
+//! k3s on servers and networks as they are in practice, and after manual changes.
 
 use etcd_lab::{HostQuirk, Site};
 
@@ -40,7 +40,7 @@ fn k3s_forms_with_two_outbound_only_servers() -> Result<()> {
         Ok(k3s)
     };
     let terraform = Terraform::new(&lab, "1.15")?;
-    // The home founds, so the others join through its link.
+    // The outbound-only server bootstraps, so the others join through its link.
     terraform.write_config_and_init(&of(&THREE_HOSTS)?.running_on(&["b1"]).render())?;
     lab.close_port("b1", "a1", 2383)?;
     terraform.assert_apply_fails_with(&["Allow TCP from b1 to a1 port 2383"])?;
@@ -179,25 +179,25 @@ fn k3s_trusts_a_new_ca_before_its_datastore_uses_it() -> Result<()> {
     terraform.converge(&k3s.render())?;
     k3s.base = k3s.base.with_cluster("tls", "{ ca_rotation = \"2\" }");
     terraform.write_config_and_init(&k3s.render())?;
-    let look = || -> Result<_> {
+    let probe = || -> Result<_> {
         Ok((
             run_on(&lab, "a1", "pgrep -f ^/opt/terraform-etcd-k3s/")?,
             lab.read_file("a1", &format!("{pki}/server.crt"))?,
         ))
     };
-    for wanted in [
+    for desired in [
         (false, false),
         (true, false),
         (false, true),
         (false, false),
         (true, false),
     ] {
-        let before = look()?;
+        let before = probe()?;
         terraform.apply()?;
-        let after = look()?;
+        let after = probe()?;
         ensure!(
-            (before.0 != after.0, before.1 != after.1) == wanted,
-            "restarted, issued: not {wanted:?}"
+            (before.0 != after.0, before.1 != after.1) == desired,
+            "restarted, issued: not {desired:?}"
         );
     }
     terraform.assert_empty_plan()?;

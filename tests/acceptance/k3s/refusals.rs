@@ -1,4 +1,4 @@
-//! The refusals to found a k3s cluster on a server. Following their advice must work.
+//! The refusals to bootstrap a k3s cluster on a server. Following their advice must work.
 
 use super::*;
 use crate::bootstrap::preflight::fake_clock;
@@ -40,7 +40,7 @@ fn the_advice_of_each_refusal_works() -> Result<()> {
     assert_apply_refused(&terraform, &["data of a different k3s", other, "move it out of"])?;
     on(&format!("mv {other} /root/state.db"))?;
 
-    // The right to found it is gone, and it has never run.
+    // Its bootstrap permit is gone, and it has never run.
     let cluster = ["-target=etcd_k3s_cluster.main"];
     flat_output_and_exit_code(&terraform, &[&APPLY_ARGUMENTS[..], &cluster].concat())?;
     on("rm /etc/etcd-k3s/main/founding-permit")?;
@@ -133,7 +133,7 @@ fn a_k3s_server_whose_clock_is_far_off_is_named() -> Result<()> {
     run_on(&lab, "a1", "test ! -e /var/lib/rancher && rm /usr/local/bin/date")?;
     terraform.apply()?;
 
-    // Its etcd still answers, so the clock is a warning and changes go on.
+    // Its etcd still responds, so the clock is a warning and changes continue.
     fake_clock(&lab, "a1", "-90 days")?;
     let next = one.with_server("install", format!("{{ host_path = {} }}", hcl_string(NEXT_K3S_BINARY)));
     terraform.write_file("main.tf", &next.render())?;

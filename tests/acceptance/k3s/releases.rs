@@ -1,4 +1,5 @@
-//! k3s by its version alone. Each host has a mirror of the releases on its own loopback address, under the name github.com.
+//! k3s by its version alone. Each host has a mirror of the releases on its own loopback address, under the name
+//! github.com.
 
 use super::*;
 use crate::harness::doc_page::PageSection;
@@ -7,7 +8,8 @@ use crate::harness::observe::run_on;
 const HOSTS: [&str; 2] = ["a1", "a2"];
 const MIRROR_RELEASES_DIR: &str = "/srv/mirror/k3s-io/k3s/releases/download";
 
-/// `openssl s_server -HTTP` sends files that are whole answers.
+/// Starts a mirror of k3s' releases on the host. It uses `openssl s_server -HTTP`, so each file is a whole HTTP
+/// response.
 fn start_mirror(lab: &Lab, host: &str) -> Result<()> {
     let script = "set -e; mkdir -p /srv/mirror; cd /srv/mirror; echo '127.0.0.1 github.com' >>/etc/hosts
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=github.com \
@@ -20,11 +22,12 @@ fn start_mirror(lab: &Lab, host: &str) -> Result<()> {
     })
 }
 
-/// Publishes the stand-in, which says the version that is appended to it. `sum` prints the checksum that the release claims.
+/// Publishes the stand-in on the host's mirror as `version`, which is appended to the binary for it to report. The
+/// command `sum` prints the checksum that the release claims.
 fn publish_release(lab: &Lab, host: &str, version: &str, sum: &str) -> Result<()> {
-    let folder = format!("{MIRROR_RELEASES_DIR}/{}", version.replace('+', "%2B"));
+    let dir = format!("{MIRROR_RELEASES_DIR}/{}", version.replace('+', "%2B"));
     let script = format!(
-        r"set -e; mkdir -p {folder}; cd {folder}; {{ cat {K3S_BINARY}; printf '\nversion:{version}'; }} >program
+        r"set -e; mkdir -p {dir}; cd {dir}; {{ cat {K3S_BINARY}; printf '\nversion:{version}'; }} >program
         case $(uname -m) in x86_64) arch=amd64 name=k3s ;; *) arch=arm64 name=k3s-arm64 ;; esac
         ok() {{ printf 'HTTP/1.0 200 OK\r\n\r\n'; }}
         {{ ok; cat program; }} >$name
@@ -42,8 +45,8 @@ fn a_version_alone_installs_and_upgrades_k3s() -> Result<()> {
         start_mirror(&lab, host)?;
         publish_release(&lab, host, first, "sha256sum program")?;
         let missing = format!("{MIRROR_RELEASES_DIR}/v1.36.9%2Bk3s1");
-        let answer = r"printf 'HTTP/1.0 404 Not Found\r\n\r\n' | tee sha256sum-amd64.txt sha256sum-arm64.txt";
-        run_on(&lab, host, &format!("mkdir {missing}; cd {missing}; {answer}"))?;
+        let response = r"printf 'HTTP/1.0 404 Not Found\r\n\r\n' | tee sha256sum-amd64.txt sha256sum-arm64.txt";
+        run_on(&lab, host, &format!("mkdir {missing}; cd {missing}; {response}"))?;
     }
     let terraform = Terraform::new(&lab, "1.15")?;
     let mut k3s = K3sConfiguration::new(&lab, &HOSTS)?;

@@ -1,4 +1,4 @@
-//! A member is taken out by other means than ours: by `etcdctl member remove`, or by `kubectl delete node`, which does the same.
+//! A member is removed outside Terraform: by `etcdctl member remove`, or by `kubectl delete node`, which does the same.
 
 use super::*;
 use crate::harness::extent::TestExtent;
@@ -6,7 +6,7 @@ use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_c
 
 const ETCD_DATA_DIR: &str = "/var/lib/rancher/k3s/server/db/etcd";
 
-/// The data of one server's etcd comes to another's, whose k3s does not run.
+/// Copies etcd's data from the host `from` to the host `to`, whose k3s must be stopped.
 fn copy_etcd_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
     let packed = lab.exec(from, &format!("tar -C {ETCD_DATA_DIR} -cz member | base64 -w0"))?;
     lab.write_file(to, "/root/copied", packed.ok()?.as_bytes())?;
@@ -14,7 +14,8 @@ fn copy_etcd_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
     lab.exec(to, &unpack)?.ok().map(drop)
 }
 
-/// Takes the host's member out through another one. etcd does so once the others have been connected for five seconds.
+/// Removes the member of `host` through the member on `through`. Retries, since etcd allows that only after the others
+/// have been connected for five seconds.
 fn remove_member(lab: &Lab, host: &str, through: &str) -> Result<()> {
     eventually("it is taken out", || {
         let listed = k3s_etcdctl(lab, through, "member list")?;
@@ -26,12 +27,12 @@ fn remove_member(lab: &Lab, host: &str, through: &str) -> Result<()> {
     })
 }
 
-/// The cluster's ID, as the etcd of each of these hosts that answers has it.
+/// The distinct cluster IDs that the members on these hosts report. Members that don't respond are skipped.
 fn cluster_ids(lab: &Lab, hosts: &[&str]) -> Result<BTreeSet<String>> {
     let id = |host: &&str| {
-        let said = k3s_etcdctl(lab, host, "endpoint status -w json").ok()?;
-        let said: Value = serde_json::from_str(&said).ok()?;
-        Some(said[0]["Status"]["header"]["cluster_id"].to_string())
+        let output = k3s_etcdctl(lab, host, "endpoint status -w json").ok()?;
+        let output: Value = serde_json::from_str(&output).ok()?;
+        Some(output[0]["Status"]["header"]["cluster_id"].to_string())
     };
     let all: BTreeSet<String> = hosts.iter().filter_map(id).collect();
     ensure!(!all.is_empty(), "none answers");
@@ -61,7 +62,7 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     assert_contains_all(&text, &["is a copy of the data of a2", "That is safe now"])?;
     let runs = lab.exec("b1", "systemctl is-active k3s")?.success();
     ensure!(!runs, "two processes have one ID by our doing");
-    // The advice, word by word.
+    // The advice, followed exactly.
     let replace = ["apply", "-auto-approve", "-replace=etcd_k3s_server.this[\"b1\"]"];
     let (text, code) = flat_output_and_exit_code(&terraform, &replace)?;
     ensure!(code == 0, "the advice did not help: {text}");
@@ -89,7 +90,7 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
         ],
     )?;
 
-    // That advice, word by word.
+    // That advice, followed exactly.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
     lab.exec("a2", &format!("mv {ETCD_DATA_DIR}/member /root/older"))?
         .ok()?;
@@ -128,15 +129,15 @@ fn check_removed_member_rejoins(name: &str, extent: TestExtent) -> Result<()> {
     let writer = Writer::start(&lab, &HOSTS)?;
     let mut steps = StepTimer::start();
 
-    // While it runs. Its service ends and is started again; it founds nothing, and does not loop.
+    // While it runs. Its service ends and is started again; it bootstraps nothing, and does not loop.
     remove_member(&lab, "a1", "b1")?;
     eventually("its service is given up", || {
         let status = lab.exec("a1", "systemctl show -p ExecMainStatus --value k3s")?;
         ensure!(cluster_ids(&lab, &HOSTS)? == cluster, "there is a second cluster");
         Ok(status.stdout.trim() == "78")
     })?;
-    let said = lab.exec("a1", "journalctl -u k3s -o cat | grep 'removed from its cluster'")?;
-    ensure!(said.success(), "the guard does not say why");
+    let output = lab.exec("a1", "journalctl -u k3s -o cat | grep 'removed from its cluster'")?;
+    ensure!(output.success(), "the guard does not say why");
     // As a boot does; the lab takes no boot with failed units for one.
     lab.exec("a1", "systemctl reset-failed k3s; systemctl start k3s || true")?
         .ok()?;

@@ -20,7 +20,7 @@ pub(super) fn k3s_config_hcl(all: &str, of: &str, beside: &str) -> String {
     }
 }
 
-/// From when to when each was not serving at its last restart: no two at a time.
+/// Checks that no two hosts had k3s down at the same time during their last restart.
 fn assert_restarts_did_not_overlap(lab: &Lab, hosts: &[&str]) -> Result<()> {
     let mut pauses = Vec::new();
     for host in hosts {
@@ -58,7 +58,7 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     let mut steps = StepTimer::start();
     let two = K3sConfiguration::new(&lab, &["a1", "a2"])?;
     terraform.write_config_and_init(&two.render())?;
-    // One call at a time: the first server founds, and none waits for a later one.
+    // One call at a time: the first server bootstraps, and none waits for a later one.
     terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
@@ -86,22 +86,22 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
         ),
     ] {
         terraform.write_file("main.tf", &two.clone().with_server("config", config).render())?;
-        let complaints = terraform.apply_errors()?;
+        let errors = terraform.apply_errors()?;
         let points_to = |one: &&ErrorDiagnostic| {
             one.address.starts_with("etcd_k3s_server.this") && one.source_snippet.trim_start().starts_with("config")
         };
         ensure!(
-            complaints
+            errors
                 .iter()
                 .filter(points_to)
                 .any(|one| words.iter().all(|word| one.text.contains(word))),
-            "{complaints:#?}"
+            "{errors:#?}"
         );
     }
     steps.log_step("two plans are refused");
 
-    // One comes whose server has the address that a1 has; a1 keeps it, as etcd has stored it. A second network changes the shared options, so the new
-    // server waits until the others have restarted.
+    // One comes whose server has the address that a1 has; a1 keeps it, as etcd has stored it. A second network changes
+    // the shared options, so the new server waits until the others have restarted.
     let three = K3sConfiguration::new(&lab, &["a1", "a2", "b1"])?;
     terraform.write_file("main.tf", &three.render())?;
     terraform.apply()?;
@@ -187,7 +187,7 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     ensure!(left.trim() == "/etc/etcd-k3s\n/etc/rancher\n/var/lib/rancher", "{left}");
     steps.log_step("what is left of it is taken away");
 
-    // One can't read its data any more. The plan says so, and what leads out.
+    // One can't read its data any more. The plan reports that, with the remedy.
     let spoil = "systemctl stop k3s; dd if=/dev/zero of=/var/lib/rancher/k3s/server/db/etcd/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
                  systemctl start --no-block k3s";
     lab.exec("b1", spoil)?.ok()?;
@@ -234,8 +234,8 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
     steps.log_step("one left");
     // Root runs nothing that others can change, at no start.
-    let folder = NEXT_K3S_BINARY.trim_end_matches("/k3s");
-    lab.exec("b1", &format!("chmod o+w {folder}; systemctl start k3s || true"))?
+    let dir = NEXT_K3S_BINARY.trim_end_matches("/k3s");
+    lab.exec("b1", &format!("chmod o+w {dir}; systemctl start k3s || true"))?
         .ok()?;
     let (text, _) = flat_output_and_exit_code(&terraform, &["plan"])?;
     assert_contains_all(
@@ -246,13 +246,13 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
             "Warning: A user other than root can change k3s on server b1",
         ],
     )?;
-    lab.exec("b1", &format!("chmod o-w {folder}"))?.ok()?;
+    lab.exec("b1", &format!("chmod o-w {dir}"))?.ok()?;
     terraform.write_file("main.tf", &replaced.running_on(&["b1"]).render())?;
-    let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
+    let output = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(
-        !said.success() && said.stderr.contains("This step changed nothing"),
+        !output.success() && output.stderr.contains("This step changed nothing"),
         "{}",
-        said.stderr
+        output.stderr
     );
     ensure!(lab.exec("a2", "systemctl is-active k3s")?.success());
     lab.exec("b1", "systemctl start k3s")?.ok()?;
@@ -262,7 +262,8 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     destroy_and_assert_clean(&lab, &terraform, &["a2", "b1", "c1"])
 }
 
-/// The host stays a server of the cluster, and runs k3s no more.
+/// Applies a configuration in which only `others` run k3s. Checks that `host`, which stays a server of the cluster,
+/// runs it no more.
 fn remove_k3s_from_host(
     lab: &Lab,
     terraform: &Terraform<'_>,

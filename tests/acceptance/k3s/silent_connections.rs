@@ -36,8 +36,8 @@ fn a_server_is_restarted_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
-fn report_nat_loss_recovery(lab: &Lab, patience: std::time::Duration) -> Result<String> {
-    let took = time_recovery_from_nat_loss(lab, "b1", patience, || {
+fn report_nat_loss_recovery(lab: &Lab, timeout: std::time::Duration) -> Result<String> {
+    let took = time_recovery_from_nat_loss(lab, "b1", timeout, || {
         k3s_etcdctl(lab, "b1", "--command-timeout=1s put back yes")
     })?;
     Ok(format!("b1 accepts writes after {took:.1?}"))

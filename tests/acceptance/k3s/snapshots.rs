@@ -1,4 +1,4 @@
-//! The guide on k3s' snapshots, word by word.
+//! Follows the guide on k3s snapshots exactly.
 
 use super::*;
 use crate::harness::doc_page::PageSection;

@@ -1,4 +1,5 @@
-//! Three servers at three sites, two of them with the same private address: reboot, flush, a changed address, and no trace at the end.
+//! Three servers at three sites, two of them with the same private address: reboot, flush, a changed address, and no
+//! trace at the end.
 
 use super::*;
 use crate::harness::diagnostic::ErrorDiagnostic;
@@ -22,12 +23,12 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
     // The error names a server that can't translate, before anything is changed.
     terraform.write_config_and_init(&k3s.render())?;
     lab.exec("c1", "mv /usr/sbin/nft /usr/sbin/nft.away")?.ok()?;
-    let complaints = terraform.apply_errors()?;
+    let errors = terraform.apply_errors()?;
     let words = [
         "Server c1 lacks the command nft",
         "This step changed nothing on any server",
     ];
-    ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_k3s_cluster.main", "servers", &words)?;
+    ErrorDiagnostic::assert_on_attribute(&errors, "etcd_k3s_cluster.main", "servers", &words)?;
     ensure!(!lab.exec("a1", "test -e /etc/etcd-k3s")?.success(), "a1 was changed");
     lab.exec("c1", "mv /usr/sbin/nft.away /usr/sbin/nft")?.ok()?;
     steps.log_step("one without nft is refused");
@@ -97,7 +98,8 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
     wait_for_one_cluster(&lab, &HOSTS)?;
     steps.log_step("rules flushed, and taken away");
 
-    // Another public address: the others dial it, no member becomes another one, and what is connected elsewhere stays so.
+    // Another public address: the others dial it, no member becomes another one, and what is connected elsewhere stays
+    // so.
     let watch = Watch::start(&lab, "a1", "c1", &all["c1"])?;
     let new = std::net::Ipv4Addr::new(203, 0, 113, 77);
     let mut changed = Lab::attach(lab.prefix())?;
@@ -153,8 +155,8 @@ resource "terraform_data" "kubectl" {{
     )
 }
 
-/// A connection of our own through the rules: a client on one host that watches a key at another one's member. (etcd's connections won't do:
-/// it ends and opens them as it likes.)
+/// A long-lived connection through the address translation: a client on one host that watches a key at another host's
+/// member. etcd's own connections can't serve for this, since it closes and reopens them at any time.
 struct Watch<'a> {
     lab: &'a Lab,
     client_host: &'a str,
@@ -189,14 +191,14 @@ impl<'a> Watch<'a> {
         Ok(watch)
     }
 
-    /// Whether it sees what is written at the other end.
+    /// Writes `value` at the member, and returns whether the watch has received it.
     fn receives_write(&self, value: &str) -> Result<bool> {
         k3s_etcdctl(self.lab, self.member_host, &format!("put watched {value}"))?;
-        let seen = self.lab.read_file(self.client_host, &format!("/run/{}", Self::UNIT))?;
-        Ok(seen.lines().any(|line| line == value))
+        let observed = self.lab.read_file(self.client_host, &format!("/run/{}", Self::UNIT))?;
+        Ok(observed.lines().any(|line| line == value))
     }
 
-    /// Its own ends of its connections.
+    /// The local addresses and ports of the watch's connections.
     fn current_local_endpoints(&self) -> Result<BTreeSet<String>> {
         let command = format!("ss -Htnp state established dst {} dport = :2379", self.address);
         let text = self.lab.exec(self.client_host, &command)?.ok()?;
@@ -224,7 +226,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// The token is in one place of the state, which is marked, and in no argument list.
+/// Checks that the token is in only one place of the state, which is marked as sensitive, and in no argument list.
 fn assert_token_is_not_exposed(lab: &Lab, terraform: &Terraform) -> Result<()> {
     let token = terraform.attributes("etcd_k3s_cluster.main")?["token"]
         .as_str()

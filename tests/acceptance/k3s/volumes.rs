@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Binds a volume into the folder of a pod of k3s', where a process keeps it busy. The volume has a file.
+/// A script that bind-mounts a volume with one file into the directory of a k3s pod, where a process keeps it busy.
 const BUSY_VOLUME_SCRIPT: &str = "set -e
     mkdir -p /srv/volume; echo precious >/srv/volume/file
     pod='/var/lib/kubelet/pods/p 1/volumes/nfs'; mkdir -p \"$pod\"; mount --bind /srv/volume \"$pod\"
@@ -22,19 +22,19 @@ fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
     let volumes = |host: &str| lab.exec(host, "cat /srv/volume/file /srv/other/file");
 
     terraform.write_file("main.tf", &both.clone().running_on(&["a1"]).render())?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(volumes("a2")?.ok()? == "precious\nprecious", "a volume's file is gone");
-    let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let flat = output.split_whitespace().collect::<Vec<_>>().join(" ");
     for word in [
         "Nothing was deleted",
         "\"/var/lib/kubelet/pods/p 1/volumes/nfs\"",
         "\"/var/lib/rancher/k3s/storage/a\\nb\"",
     ] {
-        ensure!(flat.contains(word), "{word}: {said}");
+        ensure!(flat.contains(word), "{word}: {output}");
     }
     ensure!(
         !flat.contains("pods/idle"),
-        "one that is not in use was unmounted: {said}"
+        "one that is not in use was unmounted: {output}"
     );
     // It has left, nothing of it is lost, and a boot does not start it.
     wait_for_one_cluster(&lab, &["a1"])?;
@@ -44,7 +44,7 @@ fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
     )?;
     ensure!(there.success(), "{}", there.stderr);
 
-    // The same again, word by word as it was said.
+    // The same again, exactly as advised.
     ensure!(terraform.apply_expecting_failure()?.contains("Nothing was deleted"));
     let script = "systemctl stop busy; umount '/var/lib/kubelet/pods/p 1/volumes/nfs'; umount \"$(printf '/var/lib/rancher/k3s/storage/a\\nb')\"";
     lab.exec("a2", script)?.ok()?;

@@ -1,4 +1,4 @@
-//! The advice of refusals, followed to the letter: it leads out, and no data is lost.
+//! The advice of refusals is followed to the letter. It must resolve the refusal and lose no data.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -16,7 +16,7 @@ pub(crate) const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const PRINT_TOKEN_COMMAND: &str =
     "terraform state show -no-color etcd_cluster.main | sed -n 's/^ *token *= *\"\\(.*\\)\"/\\1/p'";
 
-/// A user at night, who does what errors say.
+/// A user with a running cluster, who does exactly what errors advise.
 pub(crate) struct AdviceFollower<'a> {
     pub lab: &'a Lab,
     pub terraform: Terraform<'a>,
@@ -27,19 +27,20 @@ impl<'a> AdviceFollower<'a> {
         Self::with_cluster(lab, &config_with_short_timeouts(lab, &THREE_HOSTS)?)
     }
 
-    /// The cluster of this configuration is there, with a key in it.
+    /// Bootstraps the cluster of this configuration, and writes a test key into it.
     pub(crate) fn with_cluster(lab: &'a Lab, configuration: &Configuration) -> Result<Self> {
-        let night = Self {
+        let user = Self {
             lab,
             terraform: Terraform::new(lab, "1.15")?,
         };
-        night.terraform.write_config_and_init(&configuration.render())?;
-        night.terraform.apply()?;
+        user.terraform.write_config_and_init(&configuration.render())?;
+        user.terraform.apply()?;
         run_etcdctl(lab, "a1", "put kept yes")?;
-        Ok(night)
+        Ok(user)
     }
 
-    /// Applies, and wants an error with these words. Returns it twice: with Terraform's line breaks, and on one line.
+    /// Applies the configuration, and expects an error that contains all of `words`. Returns the error twice: with
+    /// Terraform's line breaks, and on one line.
     pub(crate) fn assert_refused(&self, configuration: &Configuration, words: &[&str]) -> Result<(String, String)> {
         self.terraform.write_file("main.tf", &configuration.render())?;
         let output = self
@@ -52,16 +53,16 @@ impl<'a> AdviceFollower<'a> {
         Ok((output.stderr, line))
     }
 
-    /// Applies, and wants a whole cluster on these hosts, with what was written into it.
+    /// Applies the configuration, and checks that these hosts form a healthy cluster that still has the test key.
     pub(crate) fn assert_apply_recovers(&self, configuration: &Configuration, hosts: &[&str]) -> Result<()> {
         self.terraform.write_file("main.tf", &configuration.render())?;
-        let said = self.terraform.apply().context("the advice did not help")?;
-        self.assert_cluster_intact(hosts).context(said)
+        let output = self.terraform.apply().context("the advice did not help")?;
+        self.assert_cluster_intact(hosts).context(output)
     }
 
     /// Writes the import blocks that an error has.
-    pub(crate) fn write_advised_imports(&self, said: &str) -> Result<()> {
-        self.terraform.write_file("import.tf", &import_blocks(said)?)
+    pub(crate) fn write_advised_imports(&self, output: &str) -> Result<()> {
+        self.terraform.write_file("import.tf", &import_blocks(output)?)
     }
 
     pub(crate) fn assert_cluster_intact(&self, hosts: &[&str]) -> Result<()> {
@@ -77,20 +78,20 @@ impl<'a> AdviceFollower<'a> {
     }
 }
 
-/// With less patience than the default, where nothing that is waited for comes.
+/// The usual configuration with member timeouts of 60 s, for tests in which a wait can't succeed.
 pub(crate) fn config_with_short_timeouts(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
-    let patience = "{ create = \"60s\", update = \"60s\", delete = \"60s\" }";
-    Ok(Configuration::new(lab, hosts, ETCD_VERSION)?.with_member("timeouts", patience))
+    let timeout = "{ create = \"60s\", update = \"60s\", delete = \"60s\" }";
+    Ok(Configuration::new(lab, hosts, ETCD_VERSION)?.with_member("timeouts", timeout))
 }
 
 /// The import blocks that an error has, for a cluster `main` and its members `this`.
-pub(crate) fn import_blocks(said: &str) -> Result<String> {
-    let blocks = text_between(said, "locals {", "\n\n")?;
+pub(crate) fn import_blocks(output: &str) -> Result<String> {
+    let blocks = text_between(output, "locals {", "\n\n")?;
     let blocks = blocks.replace("_cluster.<label>", "_cluster.main");
     Ok(format!("locals {{\n{blocks}\n").replace(".<label>[", ".this["))
 }
 
-/// The text between two parts of a text.
+/// The trimmed text between the first `before` and the next `after`.
 pub(crate) fn text_between<'t>(text: &'t str, before: &str, after: &str) -> Result<&'t str> {
     let rest = text.split_once(before).map(|(_, rest)| rest);
     let found = rest
@@ -99,7 +100,7 @@ pub(crate) fn text_between<'t>(text: &'t str, before: &str, after: &str) -> Resu
     found.with_context(|| format!("nothing between {before:?} and {after:?}: {text}"))
 }
 
-/// The path that a sentence ends with.
+/// The path that follows `before` in `text`, without the period that ends its sentence.
 fn path_after<'t>(text: &'t str, before: &str) -> Result<&'t str> {
     let word = text
         .split_once(before)
@@ -108,7 +109,7 @@ fn path_after<'t>(text: &'t str, before: &str) -> Result<&'t str> {
     Ok(word.trim_end_matches('.'))
 }
 
-/// The command that is said in a line of its own.
+/// The first line of `text` that starts with `begins`, which is a command that a message advises.
 pub(crate) fn advised_command<'t>(text: &'t str, begins: &str) -> Result<&'t str> {
     let mut lines = text.lines().map(str::trim);
     let found = lines.find(|line| line.starts_with(begins));
@@ -119,31 +120,29 @@ pub(crate) fn advised_command<'t>(text: &'t str, begins: &str) -> Result<&'t str
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_a_members_data_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-data")).start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
 
     // The token is gone, and the IDs in the data can't be read: it is written again by hand.
     let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd/main/member/wal";
     run_on(&lab, "b1", unreadable)?;
-    let (_, said) = night.assert_refused(&usual, &["the file `token` is gone", "`terraform state show`"])?;
-    let file = path_after(&said, "The file is ")?;
-    let token = night.terraform.run_shell(PRINT_TOKEN_COMMAND)?.ok()?;
+    let (_, output) = user.assert_refused(&usual, &["the file `token` is gone", "`terraform state show`"])?;
+    let file = path_after(&output, "The file is ")?;
+    let token = user.terraform.run_shell(PRINT_TOKEN_COMMAND)?.ok()?;
     run_on(
         &lab,
         "b1",
         &format!("echo {} >{file}; chmod 700 /var/lib/etcd/main/member/wal", token.trim()),
     )?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("the token is written again")?;
 
     // The same with data that is not needed.
     run_on(&lab, "b1", unreadable)?;
-    let (_, said) = night.assert_refused(&usual, &["move it out of the data directory"])?;
-    let data = path_after(&said, "The data directory is ")?;
+    let (_, output) = user.assert_refused(&usual, &["move it out of the data directory"])?;
+    let data = path_after(&output, "The data directory is ")?;
     run_on(&lab, "b1", &format!("mv {data} /root/moved"))?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("the data is moved away")?;
 
     // Another data directory.
@@ -151,21 +150,19 @@ fn advice_about_a_members_data_works() -> Result<()> {
     let moved = usual
         .clone()
         .with_member("data_dir", format!("each.key == \"b1\" ? {} : null", hcl_string(other)));
-    night.assert_refused(&moved, &["terraform taint 'ADDRESS'"])?;
-    night.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
-    night
-        .assert_apply_recovers(&moved, &THREE_HOSTS)
+    user.assert_refused(&moved, &["terraform taint 'ADDRESS'"])?;
+    user.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
+    user.assert_apply_recovers(&moved, &THREE_HOSTS)
         .context("another data directory")?;
 
     // The state does not have the member any more, and the configuration has the former directory.
     let forgotten = ["state", "rm", "etcd_member.this[\"b1\"]"];
-    night.terraform.run(&forgotten)?.ok()?;
-    night.assert_refused(
+    user.terraform.run(&forgotten)?.ok()?;
+    user.assert_refused(
         &usual,
         &["the member's data is in /var/lib/etcd/other", "Set `data_dir` to"],
     )?;
-    night
-        .assert_apply_recovers(&moved, &THREE_HOSTS)
+    user.assert_apply_recovers(&moved, &THREE_HOSTS)
         .context("the data is elsewhere")?;
 
     // Files of others where a new member is to be.
@@ -184,24 +181,23 @@ fn advice_about_a_members_data_works() -> Result<()> {
             .with_member("version", whose(version, ETCD_VERSION))
             .with_member("binary", format!("{{ host_path = {places} }}")))
     };
-    let (_, said) = night.assert_refused(
+    let (_, output) = user.assert_refused(
         &grown(ETCD_VERSION)?,
         &[
             "its files are not this member's",
             "Move the files out of the data directory",
         ],
     )?;
-    let data = path_after(&said, "The data directory is ")?;
+    let data = path_after(&output, "The data directory is ")?;
     run_on(&lab, "a2", &format!("mv {data} /root/of-others"))?;
 
     // An older etcd than the others have, and a newer one.
     for (version, whose) in [("3.5.30", "this member"), ("3.7.3", "every member")] {
-        let (_, said) = night.assert_refused(&grown(version)?, &["Code: member-join-version-mismatch"])?;
-        let right = text_between(&said, &format!("`version` of {whose} to "), ", and apply")?;
-        ensure!(right == "3.6", "{said}");
+        let (_, output) = user.assert_refused(&grown(version)?, &["Code: member-join-version-mismatch"])?;
+        let right = text_between(&output, &format!("`version` of {whose} to "), ", and apply")?;
+        ensure!(right == "3.6", "{output}");
     }
-    night
-        .assert_apply_recovers(&grown(ETCD_VERSION)?, &four)
+    user.assert_apply_recovers(&grown(ETCD_VERSION)?, &four)
         .context("the version of the others")
 }
 
@@ -211,7 +207,7 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-quorum"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let count = |hosts: &[&str], count: u32| -> Result<Configuration> {
         let option = format!("{{ \"snapshot-count\" = \"{count}\" }}");
         Ok(config_with_short_timeouts(&lab, hosts)?.with_member("config", option))
@@ -225,7 +221,7 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
 
     // One of three is gone for good. No member restarts or leaves until it is removed.
     lab.power_off("c1")?;
-    night.assert_refused(
+    user.assert_refused(
         &count(&THREE_HOSTS, 20001)?,
         &[
             "restarting this member would leave",
@@ -233,46 +229,47 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
             "see the error for",
         ],
     )?;
-    night.assert_refused(
+    user.assert_refused(
         &count(&THREE_HOSTS, 20001)?.members_on(&["b1", "c1"]),
         &["Member a1 can't leave", "remove those servers from the configuration"],
     )?;
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &count(&["a1", "b1"], 20001)?.render())?;
-    let said = night.terraform.apply()?;
-    night
-        .assert_cluster_intact(&["a1", "b1"])
+    let output = user.terraform.apply()?;
+    user.assert_cluster_intact(&["a1", "b1"])
         .context("a dead server was taken out")?;
     // It comes back all the same, and into the cluster.
     lab.power_on("c1")?;
-    run_on(&lab, "c1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
-    night
-        .assert_apply_recovers(&count(&THREE_HOSTS, 20001)?, &THREE_HOSTS)
+    run_on(
+        &lab,
+        "c1",
+        advised_command(&output, "systemctl disable --now etcd-main")?,
+    )?;
+    user.assert_apply_recovers(&count(&THREE_HOSTS, 20001)?, &THREE_HOSTS)
         .context("it came back")?;
 
     // Two of three are down.
     lab.power_off("b1")?;
     lab.power_off("c1")?;
-    let (said, _) = night.assert_refused(
+    let (output, _) = user.assert_refused(
         &count(&THREE_HOSTS, 20002)?,
         &["a1: its etcd is running, but has no leader", "stop its service"],
     )?;
-    run_on(&lab, "a1", advised_command(&said, "systemctl stop")?)?;
-    night.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Error: Member b1 "])?;
+    run_on(&lab, "a1", advised_command(&output, "systemctl stop")?)?;
+    user.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Error: Member b1 "])?;
     back("b1")?;
     back("c1")?;
-    night
-        .assert_apply_recovers(&count(&THREE_HOSTS, 20002)?, &THREE_HOSTS)
+    user.assert_apply_recovers(&count(&THREE_HOSTS, 20002)?, &THREE_HOSTS)
         .context("a member was stopped")?;
 
-    // Two of three have lost their data: no other member can leave or join, and the cluster goes on from the third.
+    // Two of three have lost their data: no other member can leave or join, and the cluster is recovered from the
+    // third.
     for host in ["b1", "c1"] {
         run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     }
     let guide = "\"Recover from quorum loss\" in the guide \"Disaster recovery\"";
-    night.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Code: member-no-cluster", guide])?;
-    night.assert_refused(
+    user.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Code: member-no-cluster", guide])?;
+    user.assert_refused(
         &count(&THREE_HOSTS, 20002)?.members_on(&["b1", "c1"]),
         &["Member a1 can't leave"],
     )?;
@@ -281,49 +278,50 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
         let recovery = format!("{{ survivor = \"a1\", lost = [{lost}], accept_data_loss = {words} }}");
         Ok(count(hosts, 20002)?.with_cluster("recovery", recovery))
     };
-    let words = |said: &str| text_between(said, "write: accept_data_loss = \"", "\"").map(str::to_owned);
-    // As if c1 were lost as a whole: it answers.
-    let (_, said) = night.assert_refused(
+    let words = |output: &str| text_between(output, "write: accept_data_loss = \"", "\"").map(str::to_owned);
+    // As if c1 were lost as a whole: it responds.
+    let (_, output) = user.assert_refused(
         &recovering(&["a1", "b1"], "\"c1\"", "yes")?,
         &["Code: recovery-loss-not-accepted"],
     )?;
-    let lost = recovering(&["a1", "b1"], "\"c1\"", &words(&said)?)?;
-    night.assert_refused(
+    let lost = recovering(&["a1", "b1"], "\"c1\"", &words(&output)?)?;
+    user.assert_refused(
         &lost,
         &[
             "Member c1 is not lost",
             "remove the server from `lost` and keep it in the configuration",
         ],
     )?;
-    let (_, said) = night.assert_refused(&recovering(&THREE_HOSTS, "", "yes")?, &["accept_data_loss"])?;
-    night
-        .assert_apply_recovers(&recovering(&THREE_HOSTS, "", &words(&said)?)?, &THREE_HOSTS)
+    let (_, output) = user.assert_refused(&recovering(&THREE_HOSTS, "", "yes")?, &["accept_data_loss"])?;
+    user.assert_apply_recovers(&recovering(&THREE_HOSTS, "", &words(&output)?)?, &THREE_HOSTS)
         .context("from a survivor")?;
 
-    // Two machines are gone for good, and one comes back when the cluster has gone on.
+    // Two machines are gone for good, and one comes back when the cluster has been recovered.
     lab.power_off("b1")?;
     lab.power_off("c1")?;
-    let (_, said) = night.assert_refused(&recovering(&["a1"], "\"b1\", \"c1\"", "yes")?, &["accept_data_loss"])?;
-    let gone = |hosts: &[&str]| recovering(hosts, "\"b1\", \"c1\"", &words(&said)?);
-    night
-        .assert_apply_recovers(&gone(&["a1"])?, &["a1"])
+    let (_, output) = user.assert_refused(&recovering(&["a1"], "\"b1\", \"c1\"", "yes")?, &["accept_data_loss"])?;
+    let gone = |hosts: &[&str]| recovering(hosts, "\"b1\", \"c1\"", &words(&output)?);
+    user.assert_apply_recovers(&gone(&["a1"])?, &["a1"])
         .context("from the only one")?;
     back("b1")?;
-    night.assert_refused(
+    user.assert_refused(
         &gone(&["a1", "b1"])?,
         &["Code: recovery-lost-server-stays", "remove `recovery`"],
     )?;
     let two = count(&["a1", "b1"], 20002)?;
-    let (said, _) = night.assert_refused(
+    let (output, _) = user.assert_refused(
         &two,
         &[
             "Servers belong to a different cluster that is also named main",
             "`recovery`",
         ],
     )?;
-    run_on(&lab, "b1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
-    night
-        .assert_apply_recovers(&two, &["a1", "b1"])
+    run_on(
+        &lab,
+        "b1",
+        advised_command(&output, "systemctl disable --now etcd-main")?,
+    )?;
+    user.assert_apply_recovers(&two, &["a1", "b1"])
         .context("one of before the recovery")
 }
 
@@ -331,72 +329,70 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_bootstrap_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-found")).start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
-    let state = night.terraform.work_dir().join("terraform.tfstate");
+    let state = user.terraform.work_dir().join("terraform.tfstate");
     let kept = std::fs::read(&state)?;
 
-    // The state is lost: the blocks are taken as they are said.
-    night.terraform.delete_state()?;
-    let (said, _) = night.assert_refused(
+    // The state is lost: the blocks are used as the error prints them.
+    user.terraform.delete_state()?;
+    let (output, _) = user.assert_refused(
         &usual,
         &[
             "belongs to a cluster of the same name",
             "state was lost, import the cluster",
         ],
     )?;
-    night.write_advised_imports(&said)?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS).context("imported")?;
-    std::fs::remove_file(night.terraform.work_dir().join("import.tf"))?;
-    night
-        .assert_cluster_intact(&THREE_HOSTS)
+    user.write_advised_imports(&output)?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS).context("imported")?;
+    std::fs::remove_file(user.terraform.work_dir().join("import.tf"))?;
+    user.assert_cluster_intact(&THREE_HOSTS)
         .context("without the import blocks")?;
     std::fs::write(&state, kept)?;
 
     // The machines were installed again, and the disks with the data are there.
-    night.terraform.destroy()?;
+    user.terraform.destroy()?;
     for host in THREE_HOSTS {
         run_on(&lab, host, "mv /var/lib/etcd/main.removed-* /var/lib/etcd/main")?;
     }
     let guide = "see \"Recover data that was moved aside\"";
-    let (said, _) = night.assert_refused(&usual, &["says which cluster the data belongs to", guide])?;
+    let (output, _) = user.assert_refused(&usual, &["says which cluster the data belongs to", guide])?;
     for host in THREE_HOSTS {
-        run_on(&lab, host, advised_command(&said, "mv -T /var/lib/etcd/main ")?)?;
+        run_on(&lab, host, advised_command(&output, "mv -T /var/lib/etcd/main ")?)?;
     }
-    recover_moved_aside_data(&lab, &night.terraform, &usual.render())?;
+    recover_moved_aside_data(&lab, &user.terraform, &usual.render())?;
 
-    // One of three founders has started when other servers are wanted.
+    // One of three initial members has started when the configuration gets other servers.
     let cut_off = || -> Result<()> {
-        night.terraform.destroy()?;
-        night.terraform.write_file("main.tf", &usual.render())?;
+        user.terraform.destroy()?;
+        user.terraform.write_file("main.tf", &usual.render())?;
         let one = [
             "apply",
             "-auto-approve",
             "-input=false",
             "-target=etcd_member.this[\"a1\"]",
         ];
-        night.terraform.run(&one)?.ok().map(drop)
+        user.terraform.run(&one)?.ok().map(drop)
     };
     cut_off()?;
     let others = ["a1", "a2", "b1"];
     let elsewhere = self::config_with_short_timeouts(&lab, &others)?;
-    night.assert_refused(
+    user.assert_refused(
         &elsewhere,
         &["bootstrap is not finished", "Put `servers` back as they were"],
     )?;
-    night.terraform.write_file("main.tf", &usual.render())?;
-    night.terraform.apply()?;
+    user.terraform.write_file("main.tf", &usual.render())?;
+    user.terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    night
-        .assert_apply_recovers(&elsewhere, &others)
+    user.assert_apply_recovers(&elsewhere, &others)
         .context("other founders")?;
 
-    // The other two have lost the right to found it before they did.
+    // The other two have lost their bootstrap permits before they started.
     cut_off()?;
     for host in ["b1", "c1"] {
         run_on(&lab, host, "rm /etc/etcd/main/founding-permit")?;
     }
-    night.assert_refused(
+    user.assert_refused(
         &usual,
         &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""],
     )?;
@@ -405,12 +401,11 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
         "{{ survivor = \"a1\", lost = [], accept_data_loss = {} }}",
         hcl_string(words)
     );
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &usual.with_cluster("recovery", recovery).render())?;
-    night.terraform.apply()?;
+    user.terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    night.assert_cluster_intact(&THREE_HOSTS)
+    user.assert_cluster_intact(&THREE_HOSTS)
 }
 
 #[test]
@@ -419,11 +414,11 @@ fn advice_for_miscellaneous_refusals_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-other"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
 
     // Others know the keys of b1, and its certificates are in use.
-    let serials = night.terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
+    let serials = user.terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
     let serials: Vec<&str> = serials
         .as_object()
         .into_iter()
@@ -433,7 +428,7 @@ fn advice_for_miscellaneous_refusals_works() -> Result<()> {
     let revoking = usual
         .clone()
         .with_cluster("tls", format!("{{ revoked = {serials:?} }}"));
-    let (_, said) = night.assert_refused(
+    let (_, output) = user.assert_refused(
         &revoking,
         &[
             "in use can't be revoked",
@@ -441,34 +436,31 @@ fn advice_for_miscellaneous_refusals_works() -> Result<()> {
             "Then add the entry again",
         ],
     )?;
-    let files: Vec<&str> = said.split(['(', ')']).filter(|part| part.ends_with(".crt")).collect();
+    let files: Vec<&str> = output.split(['(', ')']).filter(|part| part.ends_with(".crt")).collect();
     ensure!(files.len() == 4, "{files:?}");
     run_on(&lab, "b1", &format!("rm {}", files.join(" ")))?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("without the entry")?;
-    night
-        .assert_apply_recovers(&revoking, &THREE_HOSTS)
+    user.assert_apply_recovers(&revoking, &THREE_HOSTS)
         .context("with the entry again")?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // A role that was made by other means.
     run_etcdctl(&lab, "a1", "role add app")?;
     run_etcdctl(&lab, "a1", "role grant-permission app read x")?;
     let role = "resource \"etcd_role\" \"app\" {\n  cluster = etcd_cluster.main\n  name = \"app\"\n  \
                 permissions = [{ access = \"read\", prefix = \"app/\" }]\n  depends_on = [etcd_member.this]\n}\n";
-    night.terraform.write_file("role.tf", role)?;
-    night.assert_refused(&usual, &["The role \"app\" already exists", "Import the existing role"])?;
+    user.terraform.write_file("role.tf", role)?;
+    user.assert_refused(&usual, &["The role \"app\" already exists", "Import the existing role"])?;
     let servers = servers_for_import(&lab)?;
     let import = format!(
         "import {{\n  to = etcd_role.app\n  id = jsonencode({{ cluster = \"main\", name = \"app\", servers = {servers} }})\n}}\n"
     );
-    night.terraform.write_file("role.tf", &(role.to_owned() + &import))?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.terraform.write_file("role.tf", &(role.to_owned() + &import))?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("the role is imported")?;
-    std::fs::remove_file(night.terraform.work_dir().join("role.tf"))?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
+    std::fs::remove_file(user.terraform.work_dir().join("role.tf"))?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // The cluster is tainted, while its members run and while they are stopped.
     for (stop, words) in [
@@ -478,48 +470,43 @@ fn advice_for_miscellaneous_refusals_works() -> Result<()> {
         for host in THREE_HOSTS {
             run_on(&lab, host, stop)?;
         }
-        night.terraform.run(&["taint", "etcd_cluster.main"])?.ok()?;
-        night.assert_refused(&usual, &[words, "run `terraform untaint` for this resource"])?;
-        night.terraform.run(&["untaint", "etcd_cluster.main"])?.ok()?;
-        night
-            .assert_apply_recovers(&usual, &THREE_HOSTS)
+        user.terraform.run(&["taint", "etcd_cluster.main"])?.ok()?;
+        user.assert_refused(&usual, &[words, "run `terraform untaint` for this resource"])?;
+        user.terraform.run(&["untaint", "etcd_cluster.main"])?.ok()?;
+        user.assert_apply_recovers(&usual, &THREE_HOSTS)
             .context("it is not tainted any more")?;
     }
 
     // A machine shows another host key.
     lab.change_host_key("b1")?;
-    night.assert_refused(
+    user.assert_refused(
         &usual,
         &["No access to server b1", "ssh-keygen -R", "terraform apply -replace="],
     )?;
     lab.trust_host_key("b1")?;
     let replace = ["apply", "-auto-approve", "-input=false", "-replace=etcd_server.b1"];
-    night.terraform.run(&replace)?.ok().context("its new key is trusted")?;
-    night.assert_cluster_intact(&THREE_HOSTS)?;
+    user.terraform.run(&replace)?.ok().context("its new key is trusted")?;
+    user.assert_cluster_intact(&THREE_HOSTS)?;
 
     // A member that no state has, when the cluster is destroyed.
-    night
-        .terraform
-        .run(&["state", "rm", "etcd_member.this[\"b1\"]"])?
-        .ok()?;
-    let destroyed = night
+    user.terraform.run(&["state", "rm", "etcd_member.this[\"b1\"]"])?.ok()?;
+    let destroyed = user
         .terraform
         .run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
-    let said = destroyed.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = destroyed.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_contains_all(
-        &said,
+        &output,
         &[
             "still in use on server b1",
             "add its etcd_member: `terraform apply` takes the member over",
         ],
     )?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("it is added")?;
-    night.terraform.destroy().map(drop)
+    user.terraform.destroy().map(drop)
 }
 
-/// The servers as an import takes them.
+/// The lab's three servers as an HCL map, in the form that an import takes.
 fn servers_for_import(lab: &Lab) -> Result<String> {
     let servers = THREE_HOSTS.iter().map(|host| {
         let public = lab.public_address(host)?.context("no public address")?;

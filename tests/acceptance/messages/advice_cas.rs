@@ -1,4 +1,4 @@
-//! Refusals about certificate authorities of the user's own, whose advice is followed to the letter.
+//! Refusals about CAs that the user provides. Their advice is followed to the letter.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::messages::advice::{AdviceFollower, ETCD_VERSION};
 use crate::security::user_cas::make_user_cas;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-/// Makes an authority that ends at a certain time. Given: name, end.
+/// A script that creates the CA `$name`, which expires at `$end`.
 const EXPIRING_CA_SCRIPT: &str = r#"
 printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\ndefault_md=sha256\nrand_serial=yes\npolicy=any\nx509_extensions=ours\n[any]\ncommonName=supplied\n[ours]\nbasicConstraints=critical,CA:TRUE\nkeyUsage=critical,keyCertSign,cRLSign\nsubjectKeyIdentifier=hash\n' >ending.conf
 : >index
@@ -27,14 +27,14 @@ openssl ca -batch -notext -selfsign -config ending.conf -keyfile "$name.key" -in
   -startdate "$(date -u -d '-1 hour' +%Y%m%d%H%M%SZ)" -enddate "$(date -u -d "$end" +%Y%m%d%H%M%SZ)"
 "#;
 
-/// `end`: as `date` takes it.
-fn make_expiring_ca(folder: &Path, name: &str, end: &str) -> Result<()> {
+/// Creates the CA `name` in a directory. It expires at `end`, a time in the syntax of `date`.
+fn make_expiring_ca(dir: &Path, name: &str, end: &str) -> Result<()> {
     let mut shell = Command::new("sh");
     let shell = shell
         .args(["-euc", EXPIRING_CA_SCRIPT])
         .env("name", name)
         .env("end", end);
-    let made = shell.current_dir(folder).output()?;
+    let made = shell.current_dir(dir).output()?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     Ok(())
 }
@@ -44,8 +44,8 @@ fn make_expiring_ca(folder: &Path, name: &str, end: &str) -> Result<()> {
 fn advice_about_cas_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-ca")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = terraform.work_dir();
-    make_user_cas(&folder)?;
+    let dir = terraform.work_dir();
+    make_user_cas(&dir)?;
     let with = |peers: &str, clients: &str, peer_key: &str| -> Result<Configuration> {
         let certificates = format!(
             "{{ peer_ca_certificate = file(\"{peers}.crt\"), client_ca_certificate = file(\"{clients}.crt\") }}"
@@ -59,68 +59,67 @@ fn advice_about_cas_works() -> Result<()> {
     };
     let good = with("peer", "client", "peer")?;
     terraform.write_config_and_init(&good.render())?;
-    let night = AdviceFollower { lab: &lab, terraform };
+    let user = AdviceFollower { lab: &lab, terraform };
 
     // Before there is a cluster.
-    night.assert_refused(
+    user.assert_refused(
         &with("client", "client", "client")?,
         &["have a CA in common", "Use two unrelated CAs"],
     )?;
-    night.assert_refused(
+    user.assert_refused(
         &with("peer", "client", "client")?,
         &[
             "does not match the peer CA",
             "Set it to the private key of that CA, and apply again",
         ],
     )?;
-    make_expiring_ca(&folder, "ended", "-1 minute")?;
-    night.assert_refused(
+    make_expiring_ca(&dir, "ended", "-1 minute")?;
+    user.assert_refused(
         &with("ended", "client", "ended")?,
         &[
             "expired at",
             "Put the certificate of a new CA into tls.peer_ca_certificate, provide its private key",
         ],
     )?;
-    night.terraform.write_file("main.tf", &good.render())?;
-    night.terraform.apply()?;
+    user.terraform.write_file("main.tf", &good.render())?;
+    user.terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    night.assert_cluster_intact(&HOSTS)?;
+    user.assert_cluster_intact(&HOSTS)?;
 
     // It is replaced: both keys are needed as long as that takes.
-    let next = folder.join("next");
+    let next = dir.join("next");
     fs::create_dir(&next)?;
     make_user_cas(&next)?;
-    night.assert_refused(
+    user.assert_refused(
         &with("next/peer", "client", "next/peer")?,
         &["both the old and the new CA, one PEM block after the other"],
     )?;
     let both = "{ main = { peer_private_key = join(\"\\n\", [file(\"peer.key\"), file(\"next/peer.key\")]), client_private_key = file(\"client.key\") } }";
     let replaced = with("next/peer", "client", "next/peer")?;
-    night.terraform.write_file(
+    user.terraform.write_file(
         "main.tf",
         &replaced.clone().with_provider("certificate_authorities", both).render(),
     )?;
     for time in 1..=3 {
-        let said = night.terraform.apply().with_context(|| format!("apply {time}"))?;
-        let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+        let output = user.terraform.apply().with_context(|| format!("apply {time}"))?;
+        let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_contains_all(
-            &said,
+            &output,
             &[
                 "Append its private key to the key of the old CA",
                 "and apply three times",
             ],
         )?;
     }
-    night.assert_cluster_intact(&HOSTS).context("another authority")?;
-    night
-        .assert_apply_recovers(&replaced, &HOSTS)
+    user.assert_cluster_intact(&HOSTS).context("another authority")?;
+    user.assert_apply_recovers(&replaced, &HOSTS)
         .context("without the old key")
 }
 
-/// How long the authorities of `ExpiringCaCluster` are good: enough to form a cluster.
+/// The lifetime of the CAs of an [`ExpiringCaCluster`], which is just enough to bootstrap a cluster.
 const CA_LIFETIME: Duration = Duration::from_secs(75);
 
-/// A cluster whose authorities for some kinds end soon.
+/// A cluster whose peer CA, client CA or both expire soon.
 struct ExpiringCaCluster<'a> {
     lab: &'a Lab,
     expiring_ca_kinds: &'a [&'a str],
@@ -129,13 +128,13 @@ struct ExpiringCaCluster<'a> {
 
 impl<'a> ExpiringCaCluster<'a> {
     fn bootstrap(lab: &'a Lab, terraform: &Terraform<'_>, expiring_ca_kinds: &'a [&'a str]) -> Result<Self> {
-        let folder = terraform.work_dir();
-        let next = folder.join("next");
+        let dir = terraform.work_dir();
+        let next = dir.join("next");
         fs::create_dir(&next)?;
-        make_user_cas(&folder)?;
+        make_user_cas(&dir)?;
         make_user_cas(&next)?;
         for kind in expiring_ca_kinds {
-            make_expiring_ca(&folder, kind, &format!("+{} seconds", CA_LIFETIME.as_secs()))?;
+            make_expiring_ca(&dir, kind, &format!("+{} seconds", CA_LIFETIME.as_secs()))?;
         }
         let expires_at = SystemTime::now() + CA_LIFETIME + Duration::from_secs(1);
         let ending = Self {
@@ -178,15 +177,16 @@ impl<'a> ExpiringCaCluster<'a> {
     }
 }
 
-/// `target`: what is applied alone first.
+/// Lets the user's CAs of these `kinds` expire, and follows the advice to replace them. `target` is a resource that is
+/// applied alone first.
 fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let ending = ExpiringCaCluster::bootstrap(&lab, &terraform, kinds)?;
     ending.wait_for_expiry()?;
-    let night = AdviceFollower { lab: &lab, terraform };
+    let user = AdviceFollower { lab: &lab, terraform };
     let advice = "Put the certificate of a new CA into";
-    night.assert_refused(
+    user.assert_refused(
         &ending.config_with_old_cas()?,
         &[
             "expired at",
@@ -196,15 +196,13 @@ fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> R
         ],
     )?;
     if let Some(target) = target {
-        night
-            .terraform
+        user.terraform
             .write_file("main.tf", &ending.config_with_new_cas()?.render())?;
-        night
-            .terraform
+        user.terraform
             .run_with_codes("apply", &[&format!("-target={target}")])?
             .expect_success()?;
     }
-    night.assert_apply_recovers(&ending.config_with_new_cas()?, &HOSTS)
+    user.assert_apply_recovers(&ending.config_with_new_cas()?, &HOSTS)
 }
 
 #[test]
@@ -219,7 +217,7 @@ fn advice_for_two_expired_cas_works_if_the_cluster_is_applied_first() -> Result<
     check_expired_user_cas("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
 }
 
-/// Ten years after the cluster was formed: those that it has made have ended.
+/// Simulates a cluster ten years after its bootstrap, when the CAs that it generated have expired.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_expired_generated_cas_works() -> Result<()> {
@@ -246,12 +244,12 @@ fn advice_for_expired_generated_cas_works() -> Result<()> {
 
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?;
     eprintln!("{}{}", planned.stdout, planned.stderr);
-    let said = planned.stdout + &planned.stderr;
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let output = planned.stdout + &planned.stderr;
+    let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_contains_all(
-        &said,
+        &output,
         &["expired at", "Set `tls.ca_rotation` to a new value, and apply"],
     )?;
-    let night = AdviceFollower { lab: &lab, terraform };
-    night.assert_apply_recovers(&usual.with_cluster("tls", "{ ca_rotation = \"2036\" }"), &HOSTS)
+    let user = AdviceFollower { lab: &lab, terraform };
+    user.assert_apply_recovers(&usual.with_cluster("tls", "{ ca_rotation = \"2036\" }"), &HOSTS)
 }

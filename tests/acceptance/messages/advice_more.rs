@@ -18,7 +18,8 @@ use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 use crate::takeover::plain_faults::import_ids;
 
-/// The same with `recovery`, in the words that it takes.
+/// Returns the configuration with a `recovery` from `survivor` without the members `lost`, including its
+/// `accept_data_loss` sentence.
 fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
     let whose = if lost.is_empty() {
         "others".to_owned()
@@ -33,7 +34,7 @@ fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -
     configuration.clone().with_cluster("recovery", recovery)
 }
 
-/// Takes the data away from these members for good.
+/// Stops the members on these hosts, and deletes their data.
 fn wipe_member_data(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         run_on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
@@ -47,27 +48,25 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-recovery"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let out = "Remove `recovery` from the configuration, and apply";
 
     // There is nothing to recover: the members run, or they are only stopped.
     let from_a1 = with_recovery(&usual, "a1", &[]);
-    night.assert_refused(&from_a1, &["there is nothing to recover", out])?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_refused(&from_a1, &["there is nothing to recover", out])?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("it has a quorum")?;
     for host in THREE_HOSTS {
         run_on(&lab, host, "systemctl stop etcd-main")?;
     }
-    night.assert_refused(&from_a1, &["Nothing is lost", out, "the apply starts the members"])?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_refused(&from_a1, &["Nothing is lost", out, "the apply starts the members"])?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("all were stopped")?;
 
     // The survivor has no data.
     wipe_member_data(&lab, &["a1", "b1"])?;
-    night.assert_refused(
+    user.assert_refused(
         &from_a1,
         &[
             "Code: recovery-no-data",
@@ -76,8 +75,7 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
         ],
     )?;
     let from_c1 = with_recovery(&usual, "c1", &[]);
-    night
-        .assert_apply_recovers(&from_c1, &THREE_HOSTS)
+    user.assert_apply_recovers(&from_c1, &THREE_HOSTS)
         .context("another survivor")?;
 
     // The same once more, where `recovery` was left in the configuration; and b1 has what another cluster left there.
@@ -87,43 +85,45 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
         "b1",
         "mkdir -p /var/lib/etcd/main/member/wal; echo other >/etc/etcd/main/token",
     )?;
-    night.assert_refused(
+    user.assert_refused(
         &from_c1,
         &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""],
     )?;
-    night.terraform.write_file("main.tf", &usual.render())?;
-    night.terraform.apply_expecting_failure()?;
-    let (said, _) = night.assert_refused(
+    user.terraform.write_file("main.tf", &usual.render())?;
+    user.terraform.apply_expecting_failure()?;
+    let (output, _) = user.assert_refused(
         &from_c1,
         &[
             "Server b1 belongs to a different cluster of the same name",
             "If the data on b1 is not needed",
         ],
     )?;
-    run_on(&lab, "b1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
+    run_on(
+        &lab,
+        "b1",
+        advised_command(&output, "systemctl disable --now etcd-main")?,
+    )?;
 
     // It is cut off before the state is written, and then b1 is lost too.
-    let state = night.terraform.work_dir().join("terraform.tfstate");
+    let state = user.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
-    night.terraform.write_file("main.tf", &from_c1.render())?;
+    user.terraform.write_file("main.tf", &from_c1.render())?;
     let cluster = ["apply", "-auto-approve", "-input=false", "-target=etcd_cluster.main"];
-    night.terraform.run(&cluster)?.ok()?;
+    user.terraform.run(&cluster)?.ok()?;
     fs::write(&state, before)?;
     lab.power_off("b1")?;
-    night.assert_refused(&from_c1, &["Code: recovery-unreached", "name it in `lost`"])?;
+    user.assert_refused(&from_c1, &["Code: recovery-unreached", "name it in `lost`"])?;
     let two = self::config_with_short_timeouts(&lab, &["a1", "c1"])?;
-    night
-        .assert_apply_recovers(&with_recovery(&two, "c1", &["b1"]), &["a1", "c1"])
+    user.assert_apply_recovers(&with_recovery(&two, "c1", &["b1"]), &["a1", "c1"])
         .context("one more is lost")?;
-    night
-        .assert_apply_recovers(&two, &["a1", "c1"])
+    user.assert_apply_recovers(&two, &["a1", "c1"])
         .context("without `recovery`")
 }
 
 /// Invokes an action that must fail with these words.
-fn assert_action_fails_with(night: &AdviceFollower<'_>, action: &str, words: &[&str]) -> Result<()> {
+fn assert_action_fails_with(user: &AdviceFollower<'_>, action: &str, words: &[&str]) -> Result<()> {
     let invoked = format!("-invoke=action.{action}");
-    let output = night
+    let output = user
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", &invoked])?;
     ensure!(!output.success(), "{words:?} was to be refused: {}", output.stdout);
@@ -137,10 +137,10 @@ fn advice_about_snapshots_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-snapshots"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
-    let folder = night.terraform.work_dir();
-    let file = |name: &str| hcl_string(&folder.join(name).display().to_string());
+    let dir = user.terraform.work_dir();
+    let file = |name: &str| hcl_string(&dir.join(name).display().to_string());
     let action = |more: &str| {
         let path = file("action.db");
         format!(
@@ -154,50 +154,48 @@ fn advice_about_snapshots_works() -> Result<()> {
         )
     };
     let taken = |more: &str, arguments: &[&str]| -> Result<()> {
-        night
-            .terraform
+        user.terraform
             .write_file("snapshot.tf", &(action(more) + &resource(more)))?;
         let mut all = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
         all.extend(arguments);
-        let output = night.terraform.run(&all)?;
+        let output = user.terraform.run(&all)?;
         eprintln!("{}", output.stderr);
         output.ok().map(drop)
     };
 
-    // The folder for a server's own snapshots is another user's.
+    // The directory for a server's own snapshots is another user's.
     let own = "{ schedule = \"hourly\", directory = \"/srv/snapshots\" }";
     let scheduled = usual.clone().with_member("snapshots", own);
     run_on(&lab, "b1", "install -d -o admin /srv/snapshots")?;
-    night.assert_refused(
+    user.assert_refused(
         &scheduled,
         &["server b1 can't take scheduled snapshots", "`chown root`, `chmod go-w`"],
     )?;
     run_on(&lab, "b1", "chown root /srv/snapshots; chmod go-w /srv/snapshots")?;
-    night
-        .assert_apply_recovers(&scheduled, &THREE_HOSTS)
+    user.assert_apply_recovers(&scheduled, &THREE_HOSTS)
         .context("the folder is root's")?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
-    // No member answers, and then one that has lost the others.
+    // No member responds, and then one that has lost the others.
     for host in THREE_HOSTS {
         run_on(&lab, host, "systemctl stop etcd-main")?;
     }
-    night.terraform.write_file("snapshot.tf", &action(""))?;
-    assert_action_fails_with(&night, "etcd_snapshot.now", &["Start them, and try again"])?;
+    user.terraform.write_file("snapshot.tf", &action(""))?;
+    assert_action_fails_with(&user, "etcd_snapshot.now", &["Start them, and try again"])?;
     for host in THREE_HOSTS {
         run_on(&lab, host, "systemctl start --no-block etcd-main")?;
     }
     eventually("a1 answers", || Ok(run_etcdctl(&lab, "a1", "endpoint health").is_ok()))?;
     taken("", &["-invoke=action.etcd_snapshot.now"]).context("they are started")?;
-    fs::remove_file(folder.join("action.db"))?;
+    fs::remove_file(dir.join("action.db"))?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     let name_it = "name it in `member`";
-    assert_action_fails_with(&night, "etcd_snapshot.now", &["a1", "has a leader", name_it])?;
+    assert_action_fails_with(&user, "etcd_snapshot.now", &["a1", "has a leader", name_it])?;
     taken("member = \"a1\"", &["-invoke=action.etcd_snapshot.now"]).context("the action")?;
-    night.terraform.write_file("snapshot.tf", &resource(""))?;
+    user.terraform.write_file("snapshot.tf", &resource(""))?;
     let only = "-target=etcd_snapshot.main";
-    let output = night
+    let output = user
         .terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", only])?;
     eprintln!("{}", output.stderr);
@@ -209,23 +207,22 @@ fn advice_about_snapshots_works() -> Result<()> {
     taken("member = \"a1\"", &[only]).context("the resource")?;
     lab.power_on("b1")?;
     lab.power_on("c1")?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("the others are back")?;
-    fs::remove_file(folder.join("snapshot.tf"))?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
+    fs::remove_file(dir.join("snapshot.tf"))?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // All data is lost, and there is a snapshot.
     wipe_member_data(&lab, &THREE_HOSTS)?;
-    night.assert_refused(
+    user.assert_refused(
         &with_recovery(&usual, "a1", &[]),
         &[
             "Server a1 holds no member data",
             "see \"Restore from a snapshot\" in the guide",
         ],
     )?;
-    night.terraform.write_file("main.tf", &usual.render())?;
-    night.terraform.destroy().context("the guide's second step")?;
+    user.terraform.write_file("main.tf", &usual.render())?;
+    user.terraform.destroy().context("the guide's second step")?;
 
     // An older etcd is to start with it.
     let from = |name: &str, version: &str| -> Result<Configuration> {
@@ -234,15 +231,13 @@ fn advice_about_snapshots_works() -> Result<()> {
             .clone()
             .with_member("version", hcl_string(version))
             .with_member("binary", binary);
-        Ok(usual.with_cluster("restore", restore_hcl(&folder.join(name), "")))
+        Ok(usual.with_cluster("restore", restore_hcl(&dir.join(name), "")))
     };
-    fs::copy(folder.join("action.db"), folder.join("kept.db"))?;
-    night.assert_refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
-    night
-        .assert_apply_recovers(&from("kept.db", ETCD_VERSION)?, &THREE_HOSTS)
+    fs::copy(dir.join("action.db"), dir.join("kept.db"))?;
+    user.assert_refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
+    user.assert_apply_recovers(&from("kept.db", ETCD_VERSION)?, &THREE_HOSTS)
         .context("a release of 3.6")?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("without `restore`")
 }
 
@@ -253,29 +248,27 @@ fn advice_about_members_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-members"))
         .only_hosts(&four)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &four)?;
 
     // An older etcd.
     let older = self::config_with_short_timeouts(&lab, &THREE_HOSTS)?
         .with_member("version", hcl_string("3.5.30"))
         .with_member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
-    let (_, said) = night.assert_refused(&older, &["allow_downgrade = true"])?;
+    let (_, output) = user.assert_refused(&older, &["allow_downgrade = true"])?;
     ensure!(
-        text_between(&said, "Set `version` to ", " again, and apply")? == ETCD_VERSION,
-        "{said}"
+        text_between(&output, "Set `version` to ", " again, and apply")? == ETCD_VERSION,
+        "{output}"
     );
 
     // One of three is down when another one is to join.
     lab.power_off("c1")?;
-    night.assert_refused(
+    user.assert_refused(
         &usual,
         &["Code: member-join-unsafe", "Bring the unhealthy members back"],
     )?;
     lab.power_on("c1")?;
-    night
-        .assert_apply_recovers(&usual, &four)
-        .context("there was no room")?;
+    user.assert_apply_recovers(&usual, &four).context("there was no room")?;
 
     // One was removed, and does not know it.
     let id = member_list(&lab, "a1")?.into_iter().find(|one| one.name == "c1");
@@ -285,17 +278,20 @@ fn advice_about_members_works() -> Result<()> {
     let changed = usual
         .clone()
         .with_member("config", "{ \"snapshot-count\" = \"20001\" }");
-    let (said, _) = night.assert_refused(&changed, &["Code: member-not-listed", "Stop the member's service"])?;
-    run_on(&lab, "c1", advised_command(&said, "systemctl stop")?)?;
-    night.assert_apply_recovers(&changed, &four).context("it was removed")?;
-    night.assert_apply_recovers(&usual, &four)?;
+    let (output, _) = user.assert_refused(&changed, &["Code: member-not-listed", "Stop the member's service"])?;
+    run_on(&lab, "c1", advised_command(&output, "systemctl stop")?)?;
+    user.assert_apply_recovers(&changed, &four).context("it was removed")?;
+    user.assert_apply_recovers(&usual, &four)?;
 
     // A server has the leftovers of another cluster with this name.
     run_on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
-    let (said, _) = night.assert_refused(&usual, &["Code: member-other-cluster", "move that member's data aside"])?;
-    run_on(&lab, "b1", advised_command(&said, "systemctl disable --now etcd-main")?)?;
-    night
-        .assert_apply_recovers(&usual, &four)
+    let (output, _) = user.assert_refused(&usual, &["Code: member-other-cluster", "move that member's data aside"])?;
+    run_on(
+        &lab,
+        "b1",
+        advised_command(&output, "systemctl disable --now etcd-main")?,
+    )?;
+    user.assert_apply_recovers(&usual, &four)
         .context("the data of another cluster")?;
 
     // A second cluster beside it.
@@ -320,38 +316,30 @@ fn advice_about_members_works() -> Result<()> {
     second.terraform.write_file("main.tf", &beside.render())?;
     second.terraform.apply().context("another name, and other ports")?;
     second.terraform.assert_empty_plan()?;
-    night.assert_cluster_intact(&four).context("beside another cluster")?;
+    user.assert_cluster_intact(&four).context("beside another cluster")?;
     second.terraform.destroy()?;
-    night
-        .assert_cluster_intact(&four)
-        .context("the other cluster is gone")?;
+    user.assert_cluster_intact(&four).context("the other cluster is gone")?;
 
     // The state is older than the member's data directory.
-    let state = night.terraform.work_dir().join("terraform.tfstate");
+    let state = user.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
     let moved = usual
         .clone()
         .with_member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/other\" : null");
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &moved.clone().members_on(&["a1", "a2", "c1"]).render())?;
-    night.terraform.apply()?;
-    night.assert_apply_recovers(&moved, &four)?;
+    user.terraform.apply()?;
+    user.assert_apply_recovers(&moved, &four)?;
     fs::write(&state, before)?;
-    night.assert_refused(
+    user.assert_refused(
         &usual,
         &[
             "Set `data_dir` to \"/var/lib/etcd/other\"",
             "Before that, remove this member from the state (`terraform state rm`)",
         ],
     )?;
-    night
-        .terraform
-        .run(&["state", "rm", "etcd_member.this[\"b1\"]"])?
-        .ok()?;
-    night
-        .assert_apply_recovers(&moved, &four)
-        .context("the state was older")
+    user.terraform.run(&["state", "rm", "etcd_member.this[\"b1\"]"])?.ok()?;
+    user.assert_apply_recovers(&moved, &four).context("the state was older")
 }
 
 #[test]
@@ -373,46 +361,45 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
     let usual = adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::Debian)?
         .with_member("timeouts", "{ create = \"60s\", update = \"60s\" }");
     terraform.write_config_and_init(&usual.render())?;
-    let night = AdviceFollower { lab: &lab, terraform };
+    let user = AdviceFollower { lab: &lab, terraform };
     let imports = import_blocks(&lab, &THREE_HOSTS, PlainSetup::Debian, true)?;
 
-    // Its log is in a folder of its own.
+    // Its log is in a directory of its own.
     let aside = "systemctl stop etcd; mv /var/lib/etcd/default/member/wal /var/lib/etcd/log; \
                  echo ETCD_WAL_DIR=/var/lib/etcd/log >>/etc/default/etcd; systemctl start etcd";
     run_on(&lab, "c1", aside)?;
-    night.terraform.write_file("import.tf", &imports)?;
-    let (_, said) = night.assert_refused(
+    user.terraform.write_file("import.tf", &imports)?;
+    let (_, output) = user.assert_refused(
         &usual,
         &[
             "Server c1: the member is started with wal-dir",
             "start the member without this option",
         ],
     )?;
-    let log = text_between(&said, "Stop the member, move ", " to `member/wal`")?;
+    let log = text_between(&output, "Stop the member, move ", " to `member/wal`")?;
     let back = format!(
         "systemctl stop etcd; mv {log} /var/lib/etcd/default/member/wal; sed -i /WAL_DIR/d /etc/default/etcd; systemctl start etcd"
     );
     run_on(&lab, "c1", &back)?;
-    fs::remove_file(night.terraform.work_dir().join("import.tf"))?;
+    fs::remove_file(user.terraform.work_dir().join("import.tf"))?;
 
     // Imported, and not adopted: it is forgotten.
     let import = |which: fn(&str) -> bool| -> Result<()> {
         for (address, id) in import_ids(&lab)?.iter().filter(|(address, _)| which(address)) {
-            night
-                .terraform
+            user.terraform
                 .run(&["import", "-input=false", "-no-color", address, id])?
                 .ok()?;
         }
         Ok(())
     };
-    night.terraform.write_file("main.tf", &usual.render())?;
+    user.terraform.write_file("main.tf", &usual.render())?;
     import(|_| true)?;
-    let destroyed = night
+    let destroyed = user
         .terraform
         .run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
     eprintln!("{}", destroyed.stderr);
-    let said = destroyed.stderr.replace('│', " ");
-    let lines = said.lines().map(str::trim).skip_while(|line| *line != "removed {");
+    let output = destroyed.stderr.replace('│', " ");
+    let lines = output.lines().map(str::trim).skip_while(|line| *line != "removed {");
     let block = lines.take(6).fold(String::new(), |text, line| text + line + "\n");
     let mut provider = usual.clone().only_servers();
     provider.servers.clear();
@@ -424,33 +411,30 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
         "etcd_server.c1",
     ];
     let removed = blocks.map(|one| block.replace("etcd_member.<label>", one));
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &(provider.render() + &removed.concat()))?;
-    night.terraform.apply()?;
+    user.terraform.apply()?;
     ensure!(
-        night.terraform.state()?["values"].is_null(),
+        user.terraform.state()?["values"].is_null(),
         "something is left in the state"
     );
     assert_one_cluster(&lab, &THREE_HOSTS)?;
 
     // One of the members was not imported.
-    night.terraform.write_file("main.tf", &usual.render())?;
+    user.terraform.write_file("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
     let newer = adoption_config(&lab, &THREE_HOSTS, "3.7.3", PlainSetup::Debian)?;
-    night.assert_refused(
+    user.assert_refused(
         &newer,
         &["Adopt it with `version` set to a release of 3.6", "in a later apply"],
     )?;
-    night.assert_refused(
+    user.assert_refused(
         &usual,
         &["this member was not imported", "Import this member with adopted_from"],
     )?;
     import(|address| address.contains("this[\"c1\"]"))?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("all are imported")?;
-    night
-        .assert_apply_recovers(&newer, &THREE_HOSTS)
+    user.assert_apply_recovers(&newer, &THREE_HOSTS)
         .context("a newer version afterwards")
 }

@@ -1,4 +1,5 @@
-//! Refusals in the middle of a change of ports or versions, and that of a snapshot: their advice is followed to the letter.
+//! Refusals in the middle of a change of ports or versions, and that of a snapshot: their advice is followed to the
+//! letter.
 
 use std::fs;
 
@@ -16,7 +17,7 @@ fn advice_in_the_middle_of_a_change_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-ports"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
 
     // The others are down, so they can't learn the new port of b1, which is stopped.
@@ -24,7 +25,7 @@ fn advice_in_the_middle_of_a_change_works() -> Result<()> {
     run_on(&lab, "b1", "systemctl stop etcd-main")?;
     lab.power_off("a1")?;
     lab.power_off("c1")?;
-    night.assert_refused(
+    user.assert_refused(
         &moved,
         &[
             "was started with its previous settings",
@@ -33,31 +34,30 @@ fn advice_in_the_middle_of_a_change_works() -> Result<()> {
     )?;
     lab.power_on("a1")?;
     lab.power_on("c1")?;
-    night
-        .assert_apply_recovers(&moved, &THREE_HOSTS)
+    user.assert_apply_recovers(&moved, &THREE_HOSTS)
         .context("at its former port")?;
-    let state = night.terraform.work_dir().join("terraform.tfstate");
+    let state = user.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
 
-    // b1 runs at another port already, and the state does not know it: the apply was cut off. Then the others went down.
+    // b1 runs at another port already, and the state does not know it: the apply was cut off. Then the others went
+    // down.
     let again = usual.clone().with_server("b1", "peer_port", "2391");
-    night.assert_apply_recovers(&again, &THREE_HOSTS)?;
+    user.assert_apply_recovers(&again, &THREE_HOSTS)?;
     fs::write(&state, before)?;
     lab.power_off("a1")?;
     lab.power_off("c1")?;
-    night.assert_refused(&again, &["did not become part of a cluster with a leader"])?;
+    user.assert_refused(&again, &["did not become part of a cluster with a leader"])?;
     lab.power_on("a1")?;
     lab.power_on("c1")?;
-    night
-        .assert_apply_recovers(&again, &THREE_HOSTS)
+    user.assert_apply_recovers(&again, &THREE_HOSTS)
         .context("at its new port")?;
 
-    // The member that a snapshot is to come from does not answer.
+    // The member that a snapshot is to come from does not respond.
     let action = |more: &str| -> Result<()> {
-        let path = hcl_string(&night.terraform.work_dir().join("taken.db").display().to_string());
+        let path = hcl_string(&user.terraform.work_dir().join("taken.db").display().to_string());
         let config = format!("cluster = etcd_cluster.main\n    path = {path}\n    {more}");
         let text = format!("action \"etcd_snapshot\" \"now\" {{\n  config {{\n    {config}\n  }}\n}}\n");
-        night.terraform.write_file("snapshot.tf", &text)
+        user.terraform.write_file("snapshot.tf", &text)
     };
     let invoke = [
         "apply",
@@ -68,16 +68,16 @@ fn advice_in_the_middle_of_a_change_works() -> Result<()> {
     ];
     run_on(&lab, "c1", "systemctl stop etcd-main")?;
     action("member = \"c1\"")?;
-    let output = night.terraform.run(&invoke)?;
+    let output = user.terraform.run(&invoke)?;
     let said = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
         said.contains("does not answer. Name a different member, or remove `member`"),
         "{said}"
     );
     action("")?;
-    night.terraform.run(&invoke)?.ok().context("without `member`")?;
-    fs::remove_file(night.terraform.work_dir().join("snapshot.tf"))?;
-    night.assert_apply_recovers(&again, &THREE_HOSTS)
+    user.terraform.run(&invoke)?.ok().context("without `member`")?;
+    fs::remove_file(user.terraform.work_dir().join("snapshot.tf"))?;
+    user.assert_apply_recovers(&again, &THREE_HOSTS)
 }
 
 #[test]
@@ -86,8 +86,8 @@ fn advice_for_versions_too_far_apart_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-apart"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
-    night.terraform.destroy()?;
+    let user = AdviceFollower::new(&lab)?;
+    user.terraform.destroy()?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let versions = |of_a1: &str, of_others: &str| {
         let version = format!("each.key == \"a1\" ? {} : {}", hcl_string(of_a1), hcl_string(of_others));
@@ -98,23 +98,21 @@ fn advice_for_versions_too_far_apart_works() -> Result<()> {
             .with_member("binary", binary)
     };
     let old = "3.5.30";
-    night.terraform.write_file("main.tf", &versions(old, old).render())?;
-    night.terraform.apply()?;
+    user.terraform.write_file("main.tf", &versions(old, old).render())?;
+    user.terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    night.assert_apply_recovers(&versions(ETCD_VERSION, old), &THREE_HOSTS)?;
-    let (_, said) = night.assert_refused(
+    user.assert_apply_recovers(&versions(ETCD_VERSION, old), &THREE_HOSTS)?;
+    let (_, output) = user.assert_refused(
         &versions("3.7.3", old),
         &[
             "another member of the cluster still runs 3.5",
             "Then set `version` to 3.7",
         ],
     )?;
-    let every = text_between(&said, "Set `version` of every member to ", ", and apply")?;
-    ensure!(every == "3.6", "{said}");
-    night
-        .assert_apply_recovers(&versions(ETCD_VERSION, ETCD_VERSION), &THREE_HOSTS)
+    let every = text_between(&output, "Set `version` of every member to ", ", and apply")?;
+    ensure!(every == "3.6", "{output}");
+    user.assert_apply_recovers(&versions(ETCD_VERSION, ETCD_VERSION), &THREE_HOSTS)
         .context("all at 3.6")?;
-    night
-        .assert_apply_recovers(&versions("3.7.3", "3.7.3"), &THREE_HOSTS)
+    user.assert_apply_recovers(&versions("3.7.3", "3.7.3"), &THREE_HOSTS)
         .context("and on")
 }

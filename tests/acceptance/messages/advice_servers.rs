@@ -1,4 +1,5 @@
-//! Refusals about what is on the servers, whose advice is followed to the letter: snapshots, restarts, clusters that are there already.
+//! Refusals about what is on the servers, whose advice is followed to the letter: snapshots, restarts, clusters that
+//! are there already.
 
 use std::fs;
 
@@ -21,16 +22,15 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-taking"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let hourly = usual.clone().with_member("snapshots", "{ schedule = \"hourly\" }");
 
     let past = usual
         .clone()
         .with_member("snapshots", "{ schedule = \"2020-01-01 00:00\" }");
-    night.assert_refused(&past, &["never comes", "Set another `schedule`, and apply"])?;
-    night
-        .assert_apply_recovers(&hourly, &THREE_HOSTS)
+    user.assert_refused(&past, &["never comes", "Set another `schedule`, and apply"])?;
+    user.assert_apply_recovers(&hourly, &THREE_HOSTS)
         .context("another schedule")?;
 
     // The programs of one server are without those that take snapshots.
@@ -42,14 +42,13 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
     let place = format!("each.key == \"b1\" ? \"/srv/etcd\" : \"/opt/etcd/{ETCD_VERSION}\"");
     let bare = hourly.with_member("binary", format!("{{ host_path = {place} }}"));
     for tool in ["etcdctl", "etcdutl"] {
-        let (_, said) = night.assert_refused(&bare, &["put it next to etcd"])?;
+        let (_, said) = user.assert_refused(&bare, &["put it next to etcd"])?;
         ensure!(text_between(&said, "/srv/etcd has no ", ",")? == tool, "{said}");
         run_on(&lab, "b1", &format!("cp /opt/etcd/{ETCD_VERSION}/{tool} /srv/etcd/"))?;
     }
-    night
-        .assert_apply_recovers(&bare, &THREE_HOSTS)
+    user.assert_apply_recovers(&bare, &THREE_HOSTS)
         .context("the programs are there")?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS)?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)?;
 
     // All members have an alarm.
     let only = [
@@ -59,11 +58,11 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
         "-no-color",
         "-target=etcd_snapshot.main",
     ];
-    let file = night.terraform.work_dir().join("main.db");
+    let file = user.terraform.work_dir().join("main.db");
     let taken = |more: &str, words: &str| -> Result<()> {
         let text = snapshot_hcl(&format!("path = {}\n  {more}", hcl_string(&file.display().to_string())));
-        night.terraform.write_file("snapshot.tf", &text)?;
-        let output = night.terraform.run(&only)?;
+        user.terraform.write_file("snapshot.tf", &text)?;
+        let output = user.terraform.run(&only)?;
         eprintln!("{}", output.stderr);
         let said = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(
@@ -78,9 +77,8 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
     taken("", "name it in `member`")?;
     taken("member = \"a1\"", "")?;
     run_etcdctl(&lab, "a1", "alarm disarm")?;
-    fs::remove_file(night.terraform.work_dir().join("snapshot.tf"))?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    fs::remove_file(user.terraform.work_dir().join("snapshot.tf"))?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("without the alarm")?;
     // The same apply starts them first.
     for host in THREE_HOSTS {
@@ -95,22 +93,21 @@ fn advice_after_another_members_failure_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-halted"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
     let option = |text: &str| usual.clone().with_member("config", text);
 
     // etcd refuses an option on all of them.
-    let (_, said) = night.assert_refused(
+    let (_, output) = user.assert_refused(
         &option("{ \"auto-compaction-retention\" = \"never\" }"),
         &["Code: member-restarts-halted", "does not accept this configuration"],
     )?;
-    let failed = text_between(&said, "Fix the error that is reported for ", ", and apply again")?;
+    let failed = text_between(&output, "Fix the error that is reported for ", ", and apply again")?;
     ensure!(
-        said.contains(&format!("server {failed}: etcd {ETCD_VERSION} does not accept")),
-        "{said}"
+        output.contains(&format!("server {failed}: etcd {ETCD_VERSION} does not accept")),
+        "{output}"
     );
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("without the option")?;
 
     // Two can't be started. The first of them fails, and no other member is restarted.
@@ -121,9 +118,9 @@ fn advice_after_another_members_failure_works() -> Result<()> {
         run_on(&lab, host, fails)?;
     }
     let changed = option("{ \"snapshot-count\" = \"20001\" }");
-    let (_, said) = night.assert_refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
-    let failed = text_between(&said, "Fix the error that is reported for ", ", and apply again")?;
-    ensure!(said.contains(&format!("Error: Member {failed} ")), "{said}");
+    let (_, output) = user.assert_refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
+    let failed = text_between(&output, "Fix the error that is reported for ", ", and apply again")?;
+    ensure!(output.contains(&format!("Error: Member {failed} ")), "{output}");
     for host in ["b1", "c1"] {
         run_on(
             &lab,
@@ -131,8 +128,7 @@ fn advice_after_another_members_failure_works() -> Result<()> {
             "rm -r /etc/systemd/system/etcd-main.service.d; systemctl daemon-reload",
         )?;
     }
-    night
-        .assert_apply_recovers(&changed, &THREE_HOSTS)
+    user.assert_apply_recovers(&changed, &THREE_HOSTS)
         .context("they can be started")
 }
 
@@ -143,20 +139,20 @@ fn advice_about_a_token_works() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_cluster("token", hcl_string("ours"));
-    let night = AdviceFollower::with_cluster(&lab, &usual)?;
+    let user = AdviceFollower::with_cluster(&lab, &usual)?;
 
     // The state is lost, and the token is the user's own.
-    night.terraform.delete_state()?;
-    let (said, _) = night.assert_refused(
+    user.terraform.delete_state()?;
+    let (output, _) = user.assert_refused(
         &usual,
         &[
             "holds the data of a member of this cluster",
             "state was lost, import the cluster",
         ],
     )?;
-    night.write_advised_imports(&said)?;
-    night.assert_apply_recovers(&usual, &THREE_HOSTS).context("imported")?;
-    fs::remove_file(night.terraform.work_dir().join("import.tf"))?;
+    user.write_advised_imports(&output)?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS).context("imported")?;
+    fs::remove_file(user.terraform.work_dir().join("import.tf"))?;
 
     // A quorum is lost, and a server does not say whose its data is.
     run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
@@ -168,17 +164,16 @@ fn advice_about_a_token_works() -> Result<()> {
         hcl_string(words)
     );
     let recovering = usual.clone().with_cluster("recovery", recovery);
-    night.assert_refused(&recovering, &["Set `token` to a different value"])?;
+    user.assert_refused(&recovering, &["Set `token` to a different value"])?;
     let recovering = recovering.with_cluster("token", hcl_string("next"));
-    let (_, said) = night.assert_refused(
+    let (_, output) = user.assert_refused(
         &recovering,
         &["holds data of an unknown cluster", "write the cluster's `token` into"],
     )?;
-    let file = text_between(&said, "write the cluster's `token` into ", " on b1, and apply")?;
+    let file = text_between(&output, "write the cluster's `token` into ", " on b1, and apply")?;
     run_on(&lab, "b1", &format!("echo ours >{file}"))?;
-    night.assert_refused(&recovering, &["Remove `recovery` from the configuration, and apply"])?;
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_refused(&recovering, &["Remove `recovery` from the configuration, and apply"])?;
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("a quorum has its data")
 }
 
@@ -218,8 +213,8 @@ fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
         "import.tf",
         &import_blocks(&lab, &THREE_HOSTS, PlainSetup::HandWrittenTls, true)?,
     )?;
-    let night = AdviceFollower { lab: &lab, terraform };
-    night.assert_refused(
+    let user = AdviceFollower { lab: &lab, terraform };
+    user.assert_refused(
         &usual,
         &[
             "trusted-ca-file is not set",
@@ -229,8 +224,7 @@ fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
     for host in THREE_HOSTS {
         all_options(host, "'s/#//'")?;
     }
-    night
-        .assert_apply_recovers(&usual, &THREE_HOSTS)
+    user.assert_apply_recovers(&usual, &THREE_HOSTS)
         .context("clients show certificates")
 }
 
@@ -241,18 +235,16 @@ fn advice_for_upgrading_an_old_release_works() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE_HOSTS, version) };
-    let night = AdviceFollower::with_cluster(&lab, &with("3.5.16")?)?;
-    night.assert_refused(
+    let user = AdviceFollower::with_cluster(&lab, &with("3.5.16")?)?;
+    user.assert_refused(
         &with(ETCD_VERSION)?,
         &[
             "Set `version` to 3.5.26 or a later patch level first",
             &format!("Then upgrade to {ETCD_VERSION}"),
         ],
     )?;
-    night
-        .assert_apply_recovers(&with("3.5.30")?, &THREE_HOSTS)
+    user.assert_apply_recovers(&with("3.5.30")?, &THREE_HOSTS)
         .context("a later patch level")?;
-    night
-        .assert_apply_recovers(&with(ETCD_VERSION)?, &THREE_HOSTS)
+    user.assert_apply_recovers(&with(ETCD_VERSION)?, &THREE_HOSTS)
         .context("the next minor version")
 }

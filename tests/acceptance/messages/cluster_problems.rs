@@ -96,7 +96,7 @@ fn etcd_config_files(lab: &Lab) -> Result<Vec<String>> {
     sums.collect()
 }
 
-/// The member on `b1` can't read its database any more.
+/// Stops the member on `b1`, and overwrites its database so that etcd can't read it.
 fn corrupt_b1_database(lab: &Lab) -> Result<()> {
     let spoil = "systemctl stop etcd-main; dd if=/dev/zero of=/var/lib/etcd/main/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
                  systemctl start --no-block etcd-main";
@@ -112,7 +112,7 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
 
-    // An option that etcd refuses: it is asked before any member is restarted, and the cause is said.
+    // An option that etcd refuses: it is tested before any member is restarted, and the cause is reported.
     let before = (member_start_times(&lab, &HOSTS)?, etcd_config_files(&lab)?);
     let refused = configuration
         .clone()
@@ -131,7 +131,7 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     let after = (member_start_times(&lab, &HOSTS)?, etcd_config_files(&lab)?);
     ensure!(before == after, "a member was restarted, or its files are others");
 
-    // A folder that is full: which file, why, and what was changed.
+    // A directory that is full: which file, why, and what was changed.
     let fill = "cp -a /etc/etcd /root/etc-etcd; mount -t tmpfs -o size=1m,mode=755 tmpfs /etc/etcd; cp -a /root/etc-etcd/. /etc/etcd/; \
                 cat /dev/zero >/etc/etcd/filler || true";
     lab.exec("a1", fill)?.ok()?;
@@ -176,7 +176,7 @@ fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
             "-replace=",
         ],
     )?;
-    // The advice, word by word.
+    // The advice, followed exactly.
     let replace = "-replace=etcd_member.this[\"b1\"]";
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", replace])?;
     ensure!(code == 0, "the advice did not help: {text}");

@@ -11,7 +11,7 @@ use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on};
 use crate::lab_prefix;
 
 const SNAP_DIR: &str = "/var/lib/etcd/main/member/snap";
-/// The `timeouts` of an apply that has to end long before them.
+/// The `timeouts` value for an apply that has to fail long before it is reached.
 const LONG_TIMEOUT: Duration = Duration::from_secs(150);
 
 fn timeouts_hcl(update: Duration) -> String {
@@ -25,14 +25,14 @@ fn a_database_that_root_has_defragmented_gets_its_owner_back() -> Result<()> {
         .only_hosts(&["a1"])
         .start()?;
     let configuration = config_with_short_timeouts(&lab, &["a1"])?;
-    let night = AdviceFollower::with_cluster(&lab, &configuration)?;
+    let user = AdviceFollower::with_cluster(&lab, &configuration)?;
     let defragment = format!(
         "systemctl stop etcd-main && cd /opt/etcd/{ETCD_VERSION} && {{ ./etcdutl defrag --data-dir /var/lib/etcd/main || ./etcdctl defrag --data-dir /var/lib/etcd/main; }} &&
          mkdir /var/lib/others && cd /var/lib/others && touch soft hard && ln -s $PWD {SNAP_DIR}/folder && ln -s $PWD/soft {SNAP_DIR}/soft && ln hard {SNAP_DIR}/hard &&
          test $(stat -c %U {SNAP_DIR}/db) = root && systemctl start --no-block etcd-main"
     );
     run_on(&lab, "a1", &defragment)?;
-    night.assert_apply_recovers(&configuration, &["a1"])?;
+    user.assert_apply_recovers(&configuration, &["a1"])?;
     let given_away = run_on(&lab, "a1", "find /var/lib/others ! -user root")?;
     ensure!(given_away.trim().is_empty(), "root has followed links: {given_away}");
     Ok(())
@@ -47,9 +47,9 @@ fn no_member_waits_long_for_two_that_keep_exiting() -> Result<()> {
     let configuration =
         Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("timeouts", timeouts_hcl(LONG_TIMEOUT));
     // An initial member would not wait for the others at all, so c1 joins later.
-    let night = AdviceFollower::with_cluster(&lab, &config_with_short_timeouts(&lab, &["a1", "b1"])?)?;
-    night.terraform.write_file("main.tf", &configuration.render())?;
-    night.terraform.apply()?;
+    let user = AdviceFollower::with_cluster(&lab, &config_with_short_timeouts(&lab, &["a1", "b1"])?)?;
+    user.terraform.write_file("main.tf", &configuration.render())?;
+    user.terraform.apply()?;
     for host in THREE_HOSTS {
         run_on(&lab, host, "systemctl stop etcd-main")?;
     }
@@ -59,13 +59,13 @@ fn no_member_waits_long_for_two_that_keep_exiting() -> Result<()> {
         run_on(&lab, host, &format!("{damage} && systemctl start --no-block etcd-main"))?;
     }
     let began = Instant::now();
-    let said = night.terraform.run_with_codes("apply", &[])?;
-    let said = said.expect_refusal("member-step-failed", &["invalid database", "these members can't start"])?;
+    let output = user.terraform.run_with_codes("apply", &[])?;
+    let output = output.expect_refusal("member-step-failed", &["invalid database", "these members can't start"])?;
     ensure!(
-        began.elapsed() < LONG_TIMEOUT && !said.flat_text().contains("`timeouts`"),
-        "{said}"
+        began.elapsed() < LONG_TIMEOUT && !output.flat_text().contains("`timeouts`"),
+        "{output}"
     );
-    eprintln!("after {:?}: {said}", began.elapsed());
+    eprintln!("after {:?}: {output}", began.elapsed());
 
     for host in ["a1", "b1"] {
         run_on(
@@ -74,7 +74,7 @@ fn no_member_waits_long_for_two_that_keep_exiting() -> Result<()> {
             &format!("systemctl stop etcd-main && cat /root/db >{SNAP_DIR}/db"),
         )?;
     }
-    night.assert_apply_recovers(&configuration, &THREE_HOSTS)
+    user.assert_apply_recovers(&configuration, &THREE_HOSTS)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn members_behind_a_failed_one_point_to_it() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-behind"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
+    let user = AdviceFollower::new(&lab)?;
     // Whichever member is restarted first stays frozen.
     let freeze = "mkdir /run/systemd/system/etcd-main.service.d && cd /run/systemd/system/etcd-main.service.d &&
         printf '[Service]\\nExecStartPost=+/bin/sh -c \"sleep 0.1; kill -STOP $MAINPID\"\\n' >frozen.conf && systemctl daemon-reload";
@@ -95,19 +95,18 @@ fn members_behind_a_failed_one_point_to_it() -> Result<()> {
             Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("timeouts", timeouts_hcl(time));
         anyhow::Ok(configuration.with_member("config", r#"{ "snapshot-count" = "7777" }"#))
     };
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &changed(Duration::from_secs(40))?.render())?;
-    let said = night.terraform.run_with_codes("apply", &[])?;
-    let said = said.expect_refusal("member-turn-timeout", &["Fix the error that is reported for"])?;
-    ensure!(!said.flat_text().contains("`timeouts`"), "{said}");
+    let output = user.terraform.run_with_codes("apply", &[])?;
+    let output = output.expect_refusal("member-turn-timeout", &["Fix the error that is reported for"])?;
+    ensure!(!output.flat_text().contains("`timeouts`"), "{output}");
 
     let thaw =
         "rm -r /run/systemd/system/etcd-main.service.d && systemctl daemon-reload && systemctl kill -s CONT etcd-main";
     for host in THREE_HOSTS {
         run_on(&lab, host, thaw)?;
     }
-    night.assert_apply_recovers(&changed(LONG_TIMEOUT)?, &THREE_HOSTS)
+    user.assert_apply_recovers(&changed(LONG_TIMEOUT)?, &THREE_HOSTS)
 }
 
 #[test]
@@ -116,8 +115,8 @@ fn closed_peer_ports_are_named() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-ports"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = AdviceFollower::new(&lab)?;
-    let terraform = &night.terraform;
+    let user = AdviceFollower::new(&lab)?;
+    let terraform = &user.terraform;
     let close = |to: &str| {
         let mut others = THREE_HOSTS.into_iter().filter(|from| *from != to);
         others.try_for_each(|from| lab.close_port(from, to, 2380))
@@ -137,22 +136,22 @@ fn closed_peer_ports_are_named() -> Result<()> {
     let action = "action \"etcd_restart\" \"c1\" {\nconfig {\ncluster = etcd_cluster.main\nreboot = true\nservers = [\"c1\"]\ntimeout = \"5m\"\n}\n}\n";
     terraform.write_file("action.tf", action)?;
     let began = Instant::now();
-    let said = terraform.run_with_codes("apply", &["-invoke=action.etcd_restart.c1", "-refresh=false"])?;
-    let said = said.expect_refusal("action-step-failed", &named)?;
-    ensure!(began.elapsed() < Duration::from_secs(300), "{said}");
+    let output = terraform.run_with_codes("apply", &["-invoke=action.etcd_restart.c1", "-refresh=false"])?;
+    let output = output.expect_refusal("action-step-failed", &named)?;
+    ensure!(began.elapsed() < Duration::from_secs(300), "{output}");
 
     close("a1")?;
     close("b1")?;
     eventually("the quorum is gone", || {
         Ok(run_etcdctl(&lab, "a1", "put through a1").is_err())
     })?;
-    let said = terraform.run_with_codes("plan", &[])?;
-    let said = said.expect_warning("no-quorum", &["c1 does not reach a1", "a1 does not reach b1"])?;
-    eprintln!("{said}");
+    let output = terraform.run_with_codes("plan", &[])?;
+    let output = output.expect_warning("no-quorum", &["c1 does not reach a1", "a1 does not reach b1"])?;
+    eprintln!("{output}");
 
     THREE_HOSTS.into_iter().try_for_each(|host| lab.open_ports(host))?;
     for host in THREE_HOSTS {
         eventually("it takes part", || Ok(run_etcdctl(&lab, host, "put open yes").is_ok()))?;
     }
-    night.assert_cluster_intact(&THREE_HOSTS)
+    user.assert_cluster_intact(&THREE_HOSTS)
 }

@@ -1,4 +1,5 @@
-//! A server whose public address changes by itself, as that of a line at home does. Its name is in the configuration, and DNS has the address.
+//! A server whose public address changes by itself, as that of a residential connection does. Its name is in the
+//! configuration, and DNS has the address.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,7 +24,7 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const DYNAMIC_NAME: &str = "home.example.net";
-/// Another name for the same address.
+/// A second DNS name with the same address as [`DYNAMIC_NAME`].
 const ALIAS_NAME: &str = "alias.example.net";
 
 /// A DNS server on the controller that knows one address.
@@ -38,7 +39,7 @@ fn start_dns_server(lab: &Lab, address: Ipv4Addr) -> Result<BackgroundServer> {
         "--bind-interfaces",
         &format!("--listen-address={}", lab.controller_address()),
         &format!("--host-record={DYNAMIC_NAME},{ALIAS_NAME},{address}"),
-        // No server answers at this IPv6 address.
+        // No server responds at this IPv6 address.
         &format!("--host-record=both.example.net,{address},2001:db8:dead::1"),
         "--host-record=six.example.net,2001:db8:dead::1",
         "--local=/example.net/",
@@ -49,8 +50,8 @@ fn start_dns_server(lab: &Lab, address: Ipv4Addr) -> Result<BackgroundServer> {
     Ok(serving)
 }
 
-/// Has the machines, and the provider, ask that server.
-fn use_lab_dns(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
+/// Makes the hosts and the provider resolve names with the DNS server on the controller.
+fn use_lab_dns(lab: &Lab, terraform: &Terraform, dir: &Path) -> Result<()> {
     let text = format!(
         "nameserver {}\noptions timeout:1 attempts:2\n",
         lab.controller_address()
@@ -58,7 +59,7 @@ fn use_lab_dns(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
     for host in HOSTS {
         lab.write_file(host, "/etc/resolv.conf", text.as_bytes())?;
     }
-    let (resolver, provider) = (folder.join("resolv.conf"), folder.join("provider"));
+    let (resolver, provider) = (dir.join("resolv.conf"), dir.join("provider"));
     fs::write(&resolver, text)?;
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/resolv.conf && exec {}'\n",
@@ -97,8 +98,8 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
         .only_hosts(&HOSTS)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = tempfile::tempdir()?;
-    use_lab_dns(&lab, &terraform, folder.path())?;
+    let dir = tempfile::tempdir()?;
+    use_lab_dns(&lab, &terraform, dir.path())?;
     let address = |host| lab.public_address(host)?.context("no address");
     let _serving = start_dns_server(&lab, address("a1")?)?;
     let mut configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
@@ -147,8 +148,8 @@ fn check_dynamic_address_change(lab: LabSpec, extent: TestExtent) -> Result<()> 
     let first = lab.public_address("b1")?.context("b1 has no address")?;
     let second = Ipv4Addr::new(203, 0, 113, 29);
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = tempfile::tempdir()?;
-    use_lab_dns(&lab, &terraform, folder.path())?;
+    let dir = tempfile::tempdir()?;
+    use_lab_dns(&lab, &terraform, dir.path())?;
     let key = format!("{{ host_key = {} }}", hcl_string(&lab.host_key("b1")?));
     let configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?
         .with_server("b1", "public_address", hcl_string(DYNAMIC_NAME))
@@ -171,13 +172,14 @@ fn check_dynamic_address_change(lab: LabSpec, extent: TestExtent) -> Result<()> 
     terraform.assert_empty_plan()?;
     let cluster = assert_one_cluster(&lab, &HOSTS)?;
     let state = terraform.attributes("etcd_cluster.main")?;
-    let seen = state["members"]["a1"]["peers"].as_str().unwrap_or_default();
+    let observed = state["members"]["a1"]["peers"].as_str().unwrap_or_default();
     ensure!(
-        seen.contains(&format!("b1 {DYNAMIC_NAME}")),
-        "the state has {seen} for a name"
+        observed.contains(&format!("b1 {DYNAMIC_NAME}")),
+        "the state has {observed} for a name"
     );
 
-    // The line gets another address, and Terraform does not run. A former leader gets nothing by the connections that it had dialled.
+    // The line gets another address, and Terraform does not run. A former leader gets nothing by the connections that
+    // it had dialled.
     move_leader_to(&lab, &HOSTS, "b1")?;
     let writer = Writer::start(&lab, &["a1", "a2"])?;
     drop(serving);
@@ -264,12 +266,12 @@ fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
         .only_hosts(&HOSTS)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let folder = tempfile::tempdir()?;
-    use_lab_dns(&lab, &terraform, folder.path())?;
+    let dir = tempfile::tempdir()?;
+    use_lab_dns(&lab, &terraform, dir.path())?;
     let address = lab.public_address("b1")?.context("no address")?;
     let _serving = start_dns_server(&lab, address)?;
     for host in ["a1", "a2"] {
-        // IPv6 is preferred, and its packets get no answer.
+        // IPv6 is preferred, and its packets get no response.
         run_on(&lab, host, "ip link add hole type veth peer name other; ip link set hole up; ip link set other up
             ip -6 address add 2001:db8:beef::1/64 dev hole nodad; ip -6 neighbour add 2001:db8:dead::1 lladdr 02:00:00:00:00:01 dev hole
             ip -6 route add 2001:db8:dead::/48 dev hole")?;
@@ -280,10 +282,10 @@ fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
         Ok::<_, anyhow::Error>(all.with_server("b1", "public_address", format!("{name:?}")).render())
     };
     terraform.write_config_and_init(&named("six.example.net")?)?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("name-without-ipv4") && !said.contains("peer-port-closed"),
-        "{said}"
+        output.contains("name-without-ipv4") && !output.contains("peer-port-closed"),
+        "{output}"
     );
     terraform.write_file("main.tf", &named("both.example.net")?)?;
     terraform.apply().map(drop)

@@ -1,5 +1,5 @@
-//! How long a write at A takes after a rolling restart and after reboots. A and B are 10 ms apart, and C is 150 ms from both.
-//! `tests/benches/README.md` has the method.
+//! How long a write at A takes after a rolling restart and after reboots. A and B are 10 ms apart, and C is 150 ms from
+//! both. `tests/benches/README.md` has the method.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const EVENTS: [&str; 2] = ["a rolling restart", "reboots of A and B"];
 /// The time within which `leader_networks` brings the leader back.
 const LEADER_SETTLE_TIME: Duration = Duration::from_secs(60);
-/// A multiple of two and three, so that each endpoint gets the same share.
+/// The number of writes in a sample. It is a multiple of two and three, so that each endpoint gets the same share.
 const WRITES_PER_SAMPLE: usize = 60;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One cluster after one event.
+/// The leader and the write latencies of one cluster after one event.
 struct LatencySample {
     leader: &'static str,
     latencies_through_a: Vec<Duration>,
@@ -39,7 +39,8 @@ fn writes_with_leader_networks() -> Result<()> {
     measure_write_latency("far-near", Some(r#"["A", "B"]"#))
 }
 
-/// Each round has its own cluster, since the members' IDs may decide who leads. The rounds mostly wait, so they run side by side.
+/// Measures and prints write latencies with `networks` as `leader_networks`. Each round has its own cluster, since the
+/// members' IDs may decide who leads. The rounds mostly wait, so they run side by side.
 fn measure_write_latency(name: &str, networks: Option<&'static str>) -> Result<()> {
     let count: usize = std::env::var("TRIALS").map_or(Ok(5), |count| count.parse())?;
     let rounds = std::thread::scope(|scope| {
@@ -133,7 +134,7 @@ fn take_sample(lab: &Lab, listed: &[&str]) -> Result<LatencySample> {
     std::thread::scope(|scope| scope.spawn(client).join()).map_err(|_| anyhow!("the client panicked"))?
 }
 
-/// Writes through these members by turns, as etcd's Go client does.
+/// Writes through these members in round-robin order, as etcd's Go client does, and returns the duration of each write.
 async fn time_writes(lab: &Lab, hosts: &[&str]) -> Result<Vec<Duration>> {
     let mut clients: Vec<MemberClient> = hosts.iter().map(|host| MemberClient::new(lab.prefix(), host)).collect();
     let mut times = Vec::new();

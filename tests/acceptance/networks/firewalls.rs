@@ -10,7 +10,8 @@ use crate::harness::observe::{assert_one_cluster, run_on, with_fake_program};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
-/// An address that another resource makes is not known in the first plan; `for_each` needs the keys all the same.
+/// A configuration that computes the firewall flows. An address that another resource makes is unknown in the first
+/// plan, but `for_each` still needs the keys.
 const FLOWS_HCL: &str = r#"
 terraform {
   required_providers {
@@ -29,12 +30,12 @@ resource "terraform_data" "rule" {
 
 type Flows = Map<String, Value>;
 
-/// The flows of this function between these hosts, and those of SSH.
+/// The firewall flows that the provider function `function` returns for these hosts, and those of SSH.
 pub(crate) fn flows(lab: &Lab, function: &str, hosts: &[&str]) -> Result<Flows> {
     flows_with_agents(lab, function, hosts, &[], "")
 }
 
-/// The same with agents of k3s. `more` is the text of further arguments.
+/// Like [`flows`], with k3s agents in addition to the servers. `more` is the text of further arguments to the function.
 pub(crate) fn flows_with_agents(
     lab: &Lab,
     function: &str,
@@ -63,7 +64,7 @@ pub(crate) fn flows_with_agents(
     Ok(serde_json::from_value(terraform.output_value("flows")?)?)
 }
 
-/// Replaces the firewall of every host.
+/// Replaces the firewall of every host with one that allows only `flows`.
 pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
     for host in lab.hosts() {
         let rule = |flow: &Value| {
@@ -101,7 +102,7 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     let missing = fewer.remove("b1 peer from a2").context("no such flow")?;
     allow_only(&lab, &fewer)?;
     terraform.write_config_and_init(&Configuration::new(&lab, &FOUR_HOSTS[..3], TESTED_ETCD_VERSION)?.render())?;
-    let said = terraform
+    let output = terraform
         .apply_expecting_failure()?
         .split_whitespace()
         .collect::<Vec<_>>()
@@ -112,8 +113,8 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     )
     .replace('"', "");
     ensure!(
-        said.contains(&row) && said.matches("TCP from").count() == 1,
-        "{row}: {said}"
+        output.contains(&row) && output.matches("TCP from").count() == 1,
+        "{row}: {output}"
     );
 
     let change = |lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]| {
@@ -148,7 +149,7 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
     allow_only(&lab, &fewer)?;
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.write_config_and_init(&Configuration::new(&lab, &TWO_HOSTS, TESTED_ETCD_VERSION)?.render())?;
-    for (program, answer, words) in [
+    for (program, response, words) in [
         ("firewall-cmd", "running", "source address=203.0.113.11 port port=2380"),
         (
             "ufw",
@@ -161,16 +162,17 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
             "iptables -I INPUT -s 203.0.113.11",
         ),
     ] {
-        let said = with_fake_program(&lab, "b1", program, answer, || terraform.apply_expecting_failure())?;
-        ensure!(said.contains(words) && !said.contains("Server a1"), "{said}");
+        let output = with_fake_program(&lab, "b1", program, response, || terraform.apply_expecting_failure())?;
+        ensure!(output.contains(words) && !output.contains("Server a1"), "{output}");
     }
-    let said = terraform.apply_errors()?.remove(0).text;
+    let output = terraform.apply_errors()?.remove(0).text;
     run_on(
         &lab,
         "b1",
-        said.lines()
+        output
+            .lines()
             .find(|line| line.starts_with("  nft "))
-            .context(said.clone())?,
+            .context(output.clone())?,
     )?;
     terraform.apply()?;
     assert_one_cluster(&lab, &TWO_HOSTS).map(drop)

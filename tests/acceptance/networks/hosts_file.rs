@@ -13,7 +13,8 @@ use crate::lab_prefix;
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// A unit that writes the file again at each boot, before the network is there (early) or once it is there (late). Which one, it is told by `when`.
+/// Installs a unit that rewrites `/etc/hosts` at each boot. `when` is `"early"` for before the network is up, and
+/// otherwise the unit runs after that.
 fn rewrite_hosts_file_at_boot(lab: &Lab, host: &str, when: &str) -> Result<()> {
     let order = match when {
         "early" => "DefaultDependencies=no\nAfter=local-fs.target\nBefore=sysinit.target network-pre.target",
@@ -38,7 +39,7 @@ fn rewrite_hosts_file_at_boot(lab: &Lab, host: &str, when: &str) -> Result<()> {
     .map(drop)
 }
 
-/// Whether the host's file has its lines for the cluster once, and no others.
+/// Whether the host's `/etc/hosts` has the cluster's block, and each member's name, exactly once.
 fn hosts_file_has_cluster_names(lab: &Lab, host: &str) -> Result<bool> {
     let text = lab.read_file(host, "/etc/hosts")?;
     let block = text.matches("# BEGIN etcd cluster main ").count() == 1;
@@ -184,11 +185,11 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
     // A file that can't be written keeps no member from starting.
     lab.exec("a1", "echo 127.0.0.1 localhost >/run/hosts; mount --bind -o ro /run/hosts /etc/hosts; mount -o remount,ro,bind /etc/hosts; systemctl restart etcd-main")?.ok()?;
     eventually("it runs", || Ok(member_status(&lab, "a1").is_ok()))?;
-    let said = lab.exec(
+    let output = lab.exec(
         "a1",
         "journalctl -u etcd-main -o cat | grep \"/etc/hosts can't be written\"",
     )?;
-    ensure!(said.success(), "it does not say why");
+    ensure!(output.success(), "it does not say why");
     lab.exec("a1", "umount /etc/hosts")?.ok()?;
     eventually("the names are back", || {
         lab.exec("a1", "touch /etc/hosts; echo >>/etc/hosts")?.ok()?;

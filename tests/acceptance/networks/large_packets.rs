@@ -13,16 +13,16 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Reads the status, and refreshes no member.
-fn read_status(scene: &ClusterFixture<'_>) -> Result<Value> {
-    scene
+fn read_status(fixture: &ClusterFixture<'_>) -> Result<Value> {
+    fixture
         .terraform
         .run_with_codes("apply", &["-refresh=false"])?
         .expect_success()?;
-    scene.terraform.attributes("data.etcd_cluster_status.main")
+    fixture.terraform.attributes("data.etcd_cluster_status.main")
 }
 
-fn reports_stalled_writes(seen: &Value) -> bool {
-    let codes = seen["problem_codes"].as_array();
+fn reports_stalled_writes(observed: &Value) -> bool {
+    let codes = observed["problem_codes"].as_array();
     codes.is_some_and(|codes| codes.contains(&json!("writes-stalled")))
 }
 
@@ -33,8 +33,8 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
     // Closing the stalled streams would hold up the heartbeats too, and an election would end the stall.
     let stock =
         Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("close_silent_connections", "false");
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &stock)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &stock)?;
+    let terraform = &fixture.terraform;
     terraform.write_file("status.tf", STATUS_HCL)?;
     move_leader_to(&lab, &HOSTS, "a1")?;
     let large = format!("--command-timeout=2s put large {}", "x".repeat(8000));
@@ -47,10 +47,10 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
     )?;
     let revision = || run_etcdctl(&lab, "a1", "get none -w fields");
     let before = revision()?;
-    let seen = read_status(&scene)?;
+    let observed = read_status(&fixture)?;
     ensure!(
-        seen["members"]["c1"]["healthy"] == false && !reports_stalled_writes(&seen),
-        "{seen:#}"
+        observed["members"]["c1"]["healthy"] == false && !reports_stalled_writes(&observed),
+        "{observed:#}"
     );
     let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;
     ensure!(!plan.warning_codes.contains("writes-stalled"), "{plan}");
@@ -62,16 +62,22 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
         lab.drop_large_packets("a1", follower, 1300)?;
     }
     ensure!(run_etcdctl(&lab, "a1", &large).is_err(), "the large write passed");
-    let seen = read_status(&scene)?;
-    ensure!(seen["healthy"] == false && reports_stalled_writes(&seen), "{seen:#}");
-    ensure!(seen["has_quorum"] == true && seen["leader"] == "a1", "{seen:#}");
+    let observed = read_status(&fixture)?;
+    ensure!(
+        observed["healthy"] == false && reports_stalled_writes(&observed),
+        "{observed:#}"
+    );
+    ensure!(
+        observed["has_quorum"] == true && observed["leader"] == "a1",
+        "{observed:#}"
+    );
     let plan = terraform.run_with_codes("plan", &[])?;
     let text = plan
         .expect_warning("writes-stalled", &["MTU", "disk", "as root on a1"])?
         .flat_text();
     let command = text.split('`').find(|part| part.starts_with("systemctl"));
     let command = command.context("no command")?;
-    ensure!(seen["problems"].to_string().contains(command), "{seen:#}");
+    ensure!(observed["problems"].to_string().contains(command), "{observed:#}");
 
     let successor = member_status(&lab, "b1")?.member_id;
     let moved = run_etcdctl(&lab, "a1", &format!("move-leader {successor:x}"));
@@ -85,5 +91,8 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
         lab.open_ports(follower)?;
     }
     terraform.apply()?;
-    eventually("the status is healthy", || Ok(read_status(&scene)?["healthy"] == true))
+    eventually(
+        "the status is healthy",
+        || Ok(read_status(&fixture)?["healthy"] == true),
+    )
 }

@@ -38,12 +38,12 @@ fn merging_networks_is_refused_until_they_are_peered() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("peering")).with_public_interfaces(&HOSTS_IN_THREE_SITES);
     let lab = builder.only_hosts(&HOSTS_IN_THREE_SITES).start()?;
     let apart = Configuration::new(&lab, &HOSTS_IN_THREE_SITES, VERSION_WITH_ANY_SOURCE)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &HOSTS_IN_THREE_SITES, &apart)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS_IN_THREE_SITES, &apart)?;
     let before = hosts_files(&lab, &HOSTS_IN_THREE_SITES)?;
     let peered = set_on_each_server(apart.clone(), &HOSTS_IN_THREE_SITES, "network", |_| "one".to_owned());
-    scene.terraform.write_file("main.tf", &peered.render())?;
+    fixture.terraform.write_file("main.tf", &peered.render())?;
     let words = ["a1 b2 10.0.0.12:2380", "c1 a1 10.0.0.11:2380", "changed nothing"];
-    scene
+    fixture
         .terraform
         .run_with_codes("apply", &[])?
         .expect_refusal(PATH_CLOSED_CODE, &words)?;
@@ -51,8 +51,8 @@ fn merging_networks_is_refused_until_they_are_peered() -> Result<()> {
         hosts_files(&lab, &HOSTS_IN_THREE_SITES)? == before,
         "a hosts file was written"
     );
-    scene.terraform.converge(&apart.render())?;
-    scene.assert_healthy()
+    fixture.terraform.converge(&apart.render())?;
+    fixture.assert_healthy()
 }
 
 #[test]
@@ -63,13 +63,13 @@ fn without_the_preflight_an_apply_that_ends_the_quorum_fails() -> Result<()> {
     let apart = Configuration::new(&lab, &HOSTS_IN_THREE_SITES, VERSION_WITH_ANY_SOURCE)?
         .with_cluster("preflight", "{ peer_ports = false }")
         .with_member("timeouts", r#"{ update = "45s" }"#);
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &HOSTS_IN_THREE_SITES, &apart)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS_IN_THREE_SITES, &apart)?;
     let peered = set_on_each_server(apart.clone(), &HOSTS_IN_THREE_SITES, "network", |_| "one".to_owned());
-    scene.terraform.write_file("main.tf", &peered.render())?;
-    let applied = scene.terraform.run_with_codes("apply", &[])?;
+    fixture.terraform.write_file("main.tf", &peered.render())?;
+    let applied = fixture.terraform.run_with_codes("apply", &[])?;
     applied.expect_refusal("member-new-addresses-lost-quorum", &["previous addresses"])?;
-    scene.terraform.converge(&apart.render())?;
-    scene.assert_healthy()
+    fixture.terraform.converge(&apart.render())?;
+    fixture.assert_healthy()
 }
 
 /// Three hosts of one site with a public interface each. A tunnel gives them the addresses 172.16.0.N.
@@ -98,7 +98,7 @@ fn public_address(number: usize) -> String {
     format!("203.0.113.1{number}")
 }
 
-/// One network with only the tunnel's addresses.
+/// A configuration with one network, whose servers have only the tunnel's addresses.
 fn config_on_tunnel(lab: &Lab) -> Result<Configuration> {
     let mut all = Configuration::new(lab, &HOSTS_IN_ONE_SITE, VERSION_WITH_ANY_SOURCE)?;
     for (number, host) in (1..).zip(HOSTS_IN_ONE_SITE) {
@@ -116,9 +116,9 @@ fn config_on_tunnel(lab: &Lab) -> Result<Configuration> {
 }
 
 fn wait_until_a2_dials(lab: &Lab, addresses: [String; 2]) -> Result<()> {
-    let wanted: BTreeSet<IpAddr> = addresses.iter().map(|one| one.parse()).collect::<Result<_, _>>()?;
+    let desired: BTreeSet<IpAddr> = addresses.iter().map(|one| one.parse()).collect::<Result<_, _>>()?;
     eventually("a2 dials the new addresses", || {
-        Ok(outgoing_peer_addresses(lab, "a2")? == wanted)
+        Ok(outgoing_peer_addresses(lab, "a2")? == desired)
     })
 }
 
@@ -140,12 +140,12 @@ fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
     let rule = "add table inet closed; add chain inet closed input { type filter hook input priority 0; }; \
                 add rule inet closed input iifname eth1 tcp dport 2380 drop";
     run_on(&lab, "a3", &format!("nft '{rule}'"))?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal(PATH_CLOSED_CODE, &["a1 a3 203.0.113.13:2380"])?;
     ensure!(
-        !said.output.stderr.contains("203.0.113.12:2380"),
-        "only a3 is closed: {said}"
+        !output.output.stderr.contains("203.0.113.12:2380"),
+        "only a3 is closed: {output}"
     );
     run_on(&lab, "a3", "nft delete table inet closed")?;
 

@@ -36,7 +36,7 @@ fn leader_timer_log(lab: &Lab, host: &str) -> Result<String> {
     )
 }
 
-/// Waits for the timer on this host to give the leadership away.
+/// Waits until the leader timer on the host `far` has moved the leadership to another member.
 fn wait_for_leader_handover(lab: &Lab, hosts: &[&str], far: &str) -> Result<()> {
     let began = Instant::now();
     eventually("the timer moves the leader", || {
@@ -53,11 +53,11 @@ fn wait_for_leader_handover(lab: &Lab, hosts: &[&str], far: &str) -> Result<()> 
     Ok(())
 }
 
-/// Waits until the timer on c1 gives this reason, and has not moved the leader.
+/// Waits until the leader timer on c1 reports `reason`, and checks that it has not moved the leader.
 fn assert_timer_keeps_leader(lab: &Lab, reason: &str) -> Result<()> {
-    let said = "/run/terraform-provider-etcd.leader-main.said";
-    run_on(lab, "c1", &format!("rm -f {said}"))?;
-    eventually(reason, || Ok(lab.read_file("c1", said)?.contains(reason)))
+    let output = "/run/terraform-provider-etcd.leader-main.said";
+    run_on(lab, "c1", &format!("rm -f {output}"))?;
+    eventually(reason, || Ok(lab.read_file("c1", output)?.contains(reason)))
         .with_context(|| format!("{:?}", leader_timer_log(lab, "c1")))?;
     ensure!(leader_host(lab, &["c1"])? == "c1" && !leader_timer_log(lab, "c1")?.contains("The leadership moved"));
     Ok(())
@@ -221,8 +221,8 @@ fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
     terraform.write_config_and_init(&near.render())?;
     terraform.checker.allow_degraded_on(TOOLS_MISSING_CODE);
     for command in ["plan", "apply", "plan"] {
-        let said = terraform.run_with_codes(command, &[])?;
-        said.expect_warning(TOOLS_MISSING_CODE, &["iproute2", "`etcdctl` next to etcd"])?;
+        let output = terraform.run_with_codes(command, &[])?;
+        output.expect_warning(TOOLS_MISSING_CODE, &["iproute2", "`etcdctl` next to etcd"])?;
     }
     terraform.assert_empty_plan()
 }

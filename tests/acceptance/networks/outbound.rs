@@ -28,12 +28,13 @@ pub(crate) fn outbound_only_host(name: &str, site: &str, number: u8) -> HostSpec
     HostSpec::new(name, site, [10, 0, 0, number]).forwarded(&[(22, 22)])
 }
 
-/// One that takes links too.
+/// The host c1, whose router also forwards the port for links.
 pub(crate) fn relay_host() -> HostSpec {
     HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&[(22, 22), (2379, 2379), (2380, 2380), (2382, 2382)])
 }
 
-/// The cluster of these hosts. Those of `homes` that are among them have ports for peers of their own.
+/// The configuration of a cluster on `hosts`. Those that are also in `homes` are `outbound_only`, each with its own
+/// peer port.
 fn config_with_outbound_hosts(lab: &Lab, hosts: &[&str], homes: &[&str]) -> Result<Configuration> {
     let configuration = Configuration::new(lab, hosts, ETCD_VERSION)?;
     Ok(homes
@@ -46,13 +47,13 @@ fn config_with_outbound_hosts(lab: &Lab, hosts: &[&str], homes: &[&str]) -> Resu
         }))
 }
 
-/// Whether the etcd of one host has a connection to the near end of a link, and something behind it answers.
+/// Whether the host has an established connection to the local end of a link at `port`.
 fn is_linked(lab: &Lab, host: &str, port: u16) -> Result<bool> {
     let script = format!("ss -Htn state established 'dst 127.0.0.1 and dport = :{port}' | grep -c .");
     Ok(lab.exec(host, &script)?.stdout.trim() != "0")
 }
 
-/// The `ssh` that leads to b1 through its link to a1.
+/// The HCL value of `ssh` that reaches b1 through its link to a1.
 fn ssh_through_link_hcl(lab: &Lab) -> Result<String> {
     Ok(format!(
         "{{ host = \"127.0.0.1\", port = 12390, host_key = {}, bastion = {{ host = {} }} }}",
@@ -61,7 +62,7 @@ fn ssh_through_link_hcl(lab: &Lab) -> Result<String> {
     ))
 }
 
-/// A stranger on c1 holds idle connections to a1's port for links. b1 still gets an answer there.
+/// Holds many idle connections from c1 to a1's port for links, and checks that b1 still gets a response there.
 fn check_idle_connections_block_no_link(lab: &Lab) -> Result<()> {
     let port = format!("/dev/tcp/{}/2382", lab.public_address("a1")?.context("no address")?);
     let hold = format!("for _ in `seq 200`; do exec {{held}}<>{port}; done; touch /run/held; exec sleep 600");
@@ -116,7 +117,7 @@ fn a_link_returns_after_an_update_of_openssh_on_its_relay() -> Result<()> {
     eventually("one cluster", || assert_one_cluster(&lab, &hosts).map(|_| true))
 }
 
-/// The leader restarts last. Until then the others have its new address, and its previous port.
+/// The leader restarts last. Until then, the other members have its new address and its previous port.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_becomes_outbound_only_while_all_restart() -> Result<()> {
@@ -196,7 +197,7 @@ fn check_outbound_only_member(name: &str, extent: TestExtent) -> Result<()> {
         return destroys();
     }
 
-    // The home loses its line, and later its machine.
+    // The outbound-only server loses its connection, and later its machine.
     let writer = Writer::start(&lab, &["a1", "c1"])?;
     lab.cut_link("A", "B")?;
     lab.cut_link("C", "B")?;
@@ -280,7 +281,7 @@ fn check_two_outbound_members(name: &str, extent: TestExtent) -> Result<()> {
     };
     terraform.write_config_and_init(&of(&hosts[..3])?)?;
     terraform.apply()?;
-    // Another home joins.
+    // Another outbound-only server joins.
     terraform.write_file("main.tf", &of(hosts)?)?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;

@@ -54,12 +54,12 @@ pub(crate) fn invoke(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> 
     let invoked = format!("-invoke=action.{action}");
     let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];
     arguments.extend(more);
-    let said = terraform.run(&arguments)?.ok().with_context(|| action.to_owned())?;
-    eprintln!("{said}");
-    Ok(said)
+    let output = terraform.run(&arguments)?.ok().with_context(|| action.to_owned())?;
+    eprintln!("{output}");
+    Ok(output)
 }
 
-/// The error of an action, on one line.
+/// Invokes an action that must fail, and returns its error on one line.
 fn action_error(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> Result<String> {
     let invoked = format!("-invoke=action.{action}");
     let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];

@@ -1,4 +1,4 @@
-//! A `check` block judges the cluster as the apply leaves it.
+//! A `check` block evaluates the cluster as the apply leaves it.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -13,7 +13,8 @@ use crate::lab_prefix;
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const DEPENDS_ON_MEMBERS: &str = "depends_on = [etcd_member.this]";
 
-/// The data source within the block, with `depends_on` and without, and next to the block.
+/// Three `check` blocks: with the data source inside the block, with and without `depends_on`, and with the data source
+/// next to the block.
 fn check_blocks_hcl() -> String {
     let form = |name: &str, order: &str, within: bool| {
         let data = format!("data \"etcd_cluster_status\" \"{name}\" {{\ncluster = etcd_cluster.main\n{order}\n}}\n");
@@ -34,18 +35,18 @@ fn check_blocks_hcl() -> String {
 
 fn assert_checks_follow_changes(lab: &Lab, program: &str) -> Result<()> {
     let terraform = Terraform::new(lab, program)?;
-    let apply = |step: &str, configuration: &Configuration, wanted: &str| {
+    let apply = |step: &str, configuration: &Configuration, desired: &str| {
         terraform.write_config_and_init(&(configuration.render() + &check_blocks_hcl()))?;
-        let said = terraform.apply()?;
+        let output = terraform.apply()?;
         let state: Value = serde_json::from_str(&std::fs::read_to_string(
             terraform.work_dir().join("terraform.tfstate"),
         )?)?;
         let results = state["check_results"].as_array().context("no results")?;
-        let right = results.iter().filter(|one| one["status"] == wanted).count();
-        ensure!(right == 3, "{program}, {step}: {results:#?}\n{said}");
+        let right = results.iter().filter(|one| one["status"] == desired).count();
+        ensure!(right == 3, "{program}, {step}: {results:#?}\n{output}");
         ensure!(
-            said.contains("assertion failed") == (wanted == "fail"),
-            "{program}, {step}: {said}"
+            output.contains("assertion failed") == (desired == "fail"),
+            "{program}, {step}: {output}"
         );
         Ok(())
     };

@@ -45,8 +45,8 @@ fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
         ("{ port = 9100 }", "nc (process"),
     ] {
         with(metrics)?;
-        let said = terraform.apply_expecting_failure()?;
-        ensure!(said.contains(words) && serves() == [true, false], "{said}");
+        let output = terraform.apply_expecting_failure()?;
+        ensure!(output.contains(words) && serves() == [true, false], "{output}");
     }
     for (metrics, served) in [("{ listen = \"private\" }", [false, true]), ("null", [false, false])] {
         with(metrics)?;
@@ -88,15 +88,15 @@ fn query_prometheus(lab: &Lab, expression: &str) -> Result<Vec<Value>> {
         "--data-urlencode",
         &format!("query={expression}"),
     ]);
-    let answer: Value = serde_json::from_slice(&curl.output()?.stdout)?;
-    answer["data"]["result"]
+    let response: Value = serde_json::from_slice(&curl.output()?.stdout)?;
+    response["data"]["result"]
         .as_array()
         .cloned()
-        .with_context(|| answer.to_string())
+        .with_context(|| response.to_string())
 }
 
 /// Waits until exactly these alerts fire. Each is its name, and the server, peer, place or network that it is about.
-fn wait_for_alerts(lab: &Lab, wanted: &[&str]) -> Result<()> {
+fn wait_for_alerts(lab: &Lab, desired: &[&str]) -> Result<()> {
     let name = |alert: &Value| {
         let label = |name: &str| alert["metric"][name].as_str();
         let words = [
@@ -112,13 +112,13 @@ fn wait_for_alerts(lab: &Lab, wanted: &[&str]) -> Result<()> {
             .join(" ")
             .replacen("Etcd", "", 1)
     };
-    eventually(&format!("{wanted:?} fire"), || {
+    eventually(&format!("{desired:?} fire"), || {
         let alerts = query_prometheus(lab, "ALERTS")?;
         let firing: BTreeSet<String> = alerts.iter().map(name).collect();
-        ensure!(firing.iter().eq(BTreeSet::from_iter(wanted)), "{firing:?} do");
+        ensure!(firing.iter().eq(BTreeSet::from_iter(desired)), "{firing:?} do");
         Ok(alerts.iter().all(|alert| alert["metric"]["alertstate"] == "firing"))
     })?;
-    eprintln!("{wanted:?}");
+    eprintln!("{desired:?}");
     Ok(())
 }
 
@@ -203,8 +203,8 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
         ),
     );
     let _running = bootstrap_with_prometheus(&lab, configuration)?;
-    let fault = |wanted: &[&str], repair: &dyn Fn() -> Result<()>| {
-        wait_for_alerts(&lab, wanted)?;
+    let fault = |desired: &[&str], repair: &dyn Fn() -> Result<()>| {
+        wait_for_alerts(&lab, desired)?;
         repair()?;
         wait_for_alerts(&lab, &[])
     };
@@ -293,15 +293,15 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
 fn alerts_come_before_certificates_expire_and_before_the_quota() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("early")).only_hosts(&["a1"]).start()?;
     let key = rcgen::KeyPair::generate()?;
-    let mut authority = rcgen::CertificateParams::default();
-    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    authority.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(29);
+    let mut ca = rcgen::CertificateParams::default();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    ca.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(29);
     let configuration = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
         .with_cluster(
             "tls",
             format!(
                 "{{ peer_ca_certificate = {} }}",
-                hcl_string(&authority.self_signed(&key)?.pem())
+                hcl_string(&ca.self_signed(&key)?.pem())
             ),
         )
         .with_member("peer_ca_private_key_wo", hcl_string(&key.serialize_pem()))

@@ -48,17 +48,17 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
     ensure!(boots()? == before, "a refusal comes before the first reboot");
 
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
-    let said = invoke(&terraform, "etcd_restart.shared", &[])?;
+    let output = invoke(&terraform, "etcd_restart.shared", &[])?;
     writer.stop()?.assert_nothing_lost()?;
     ensure!(
         boots()?.iter().zip(&before).all(|(now, before)| now != before),
-        "{said}"
+        "{output}"
     );
-    let steps: Vec<&str> = said.lines().filter(|line| line.contains(" is b")).collect();
+    let steps: Vec<&str> = output.lines().filter(|line| line.contains(" is b")).collect();
     ensure!(
         steps.len() == 6 && steps.iter().skip(1).step_by(2).all(|step| step.contains("is back")),
-        "{said}"
+        "{output}"
     );
-    ensure!(steps[5].contains(&format!("{led} is back")), "{said}");
+    ensure!(steps[5].contains(&format!("{led} is back")), "{output}");
     assert_one_cluster(&lab, &THREE_HOSTS).map(drop)
 }

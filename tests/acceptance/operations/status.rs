@@ -1,4 +1,5 @@
-//! `data "etcd_cluster_status"` agrees with outside observations of a healthy cluster, and names faults that appear after founding.
+//! `data "etcd_cluster_status"` agrees with outside observations of a healthy cluster, and names faults that appear
+//! after the bootstrap.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -29,7 +30,7 @@ output "seen"   { value = timestamp() }
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// Looks, without refreshing anything else.
+/// Reads the status data source without refreshing any resource. Returns the status and the time that it took.
 fn read_status(terraform: &Terraform<'_>) -> Result<(Value, Duration)> {
     let start = Instant::now();
     terraform
@@ -50,7 +51,7 @@ fn problem_lines(status: &Value) -> String {
     problems.filter_map(Value::as_str).collect::<Vec<_>>().join("\n")
 }
 
-/// A formed cluster with the data source in its configuration.
+/// Bootstraps a cluster whose configuration has the status data source.
 fn bootstrap_with_status<'a>(lab: &'a Lab, etcd: &str, terraform: &str) -> Result<Terraform<'a>> {
     let terraform = Terraform::new(lab, terraform)?;
     let configuration = Configuration::new(lab, &HOSTS, etcd)?;
@@ -65,20 +66,27 @@ fn the_status_matches_outside_observations() -> Result<()> {
     lab.set_all_link_delays(Delay::ms(20.0))?;
     lab.set_egress_address("b1", Some([203, 0, 113, 29].into()))?;
     let terraform = bootstrap_with_status(&lab, VERSION_WITH_ANY_SOURCE, "1.11")?;
-    let (seen, _) = read_status(&terraform)?;
-    ensure!(seen["healthy"] == true && problem_lines(&seen).is_empty(), "{seen:#}");
+    let (observed, _) = read_status(&terraform)?;
+    ensure!(
+        observed["healthy"] == true && problem_lines(&observed).is_empty(),
+        "{observed:#}"
+    );
     assert_eq!(
-        (&seen["voters"], &seen["quorum"], &seen["failures_tolerated"]),
+        (
+            &observed["voters"],
+            &observed["quorum"],
+            &observed["failures_tolerated"]
+        ),
         (&3.into(), &2.into(), &1.into())
     );
-    assert_eq!(seen["expendable_networks"], serde_json::json!(["A", "B", "C"]));
-    assert_eq!(seen["leader"], leader_host(&lab, &HOSTS)?);
+    assert_eq!(observed["expendable_networks"], serde_json::json!(["A", "B", "C"]));
+    assert_eq!(observed["leader"], leader_host(&lab, &HOSTS)?);
     for host in HOSTS {
-        let member = &seen["members"][host];
+        let member = &observed["members"][host];
         let outside = member_status(&lab, host)?;
         assert_eq!(member["version"], outside.version);
         assert_eq!(member["member_id"], format!("{:x}", outside.member_id));
-        assert_eq!(seen["cluster_id"], format!("{:x}", outside.cluster_id));
+        assert_eq!(observed["cluster_id"], format!("{:x}", outside.cluster_id));
         ensure!(member["quota"].as_i64() >= Some(1 << 31), "{member:#}");
         ensure!(
             member["clock_offset_ms"].as_i64().is_some_and(|ms| ms.abs() < 2000),
@@ -86,7 +94,7 @@ fn the_status_matches_outside_observations() -> Result<()> {
         );
         ensure!(member["certificate_expiry"]["peer_client"].is_string(), "{member:#}");
         for other in HOSTS.into_iter().filter(|other| *other != host) {
-            let link = link(&seen, host, other)?;
+            let link = link(&observed, host, other)?;
             let address = link["address"].as_str().unwrap_or_default().parse()?;
             ensure!(
                 link["connected"] == true
@@ -104,7 +112,7 @@ fn the_status_matches_outside_observations() -> Result<()> {
             ensure!((35.0..1000.0).contains(&rtt), "{link:#}");
         }
     }
-    let (svg, mermaid) = (seen["diagram_svg"].as_str(), seen["diagram_mermaid"].as_str());
+    let (svg, mermaid) = (observed["diagram_svg"].as_str(), observed["diagram_mermaid"].as_str());
     ensure!(
         svg.is_some_and(|svg| svg.contains("203.0.113.21") && svg.contains(" ms</text>")),
         "{svg:?}"
@@ -140,18 +148,18 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     // One direction of one pair.
     lab.close_port("a1", "b1", 2380)?;
     eventually("the closed direction shows", || {
-        let (seen, _) = read_status(&terraform)?;
-        let wanted = "a1 does not reach b1, which it dials at 203.0.113.21 port 2380";
-        Ok(seen["healthy"] == false
-            && problem_lines(&seen).contains(wanted)
-            && link(&seen, "b1", "a1")?["connected"] == true)
+        let (observed, _) = read_status(&terraform)?;
+        let desired = "a1 does not reach b1, which it dials at 203.0.113.21 port 2380";
+        Ok(observed["healthy"] == false
+            && problem_lines(&observed).contains(desired)
+            && link(&observed, "b1", "a1")?["connected"] == true)
     })?;
     lab.open_ports("b1")?;
     let mut usual = Duration::ZERO;
     eventually("it heals", || {
-        let (seen, took) = read_status(&terraform)?;
+        let (observed, took) = read_status(&terraform)?;
         usual = took;
-        Ok(seen["healthy"] == true)
+        Ok(observed["healthy"] == true)
     })?;
     // With dead servers: the time-out of 6 s, which all of them share, and what this machine needs for the rest.
     let longest = 2 * usual + Duration::from_secs(12);
@@ -163,50 +171,53 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
         b"#!/bin/sh\n[ \"$1\" = +%s.%N ] && exec /bin/date -d '20 seconds' +%s.%N\nexec /bin/date \"$@\"\n",
     )?;
     lab.exec("c1", "chmod 755 /usr/local/bin/date")?.ok()?;
-    let (seen, _) = read_status(&terraform)?;
-    let apart = seen["clock_difference_ms"].as_i64().unwrap_or_default();
-    ensure!((18_000..=22_000).contains(&apart), "{seen:#}");
+    let (observed, _) = read_status(&terraform)?;
+    let apart = observed["clock_difference_ms"].as_i64().unwrap_or_default();
+    ensure!((18_000..=22_000).contains(&apart), "{observed:#}");
     ensure!(
-        problem_lines(&seen).contains("the clocks of") && problem_lines(&seen).contains("c1 differ by"),
-        "{seen:#}"
+        problem_lines(&observed).contains("the clocks of") && problem_lines(&observed).contains("c1 differ by"),
+        "{observed:#}"
     );
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
 
     // A member that does not run, then a server that is gone.
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
-    let (seen, _) = read_status(&terraform)?;
+    let (observed, _) = read_status(&terraform)?;
     ensure!(
-        problem_lines(&seen).contains("c1: etcd is not running (the service is inactive)"),
-        "{seen:#}"
+        problem_lines(&observed).contains("c1: etcd is not running (the service is inactive)"),
+        "{observed:#}"
     );
-    let codes = seen["problem_codes"].as_array();
-    ensure!(codes.is_some_and(|codes| codes.contains(&"stopped".into())), "{seen:#}");
+    let codes = observed["problem_codes"].as_array();
+    ensure!(
+        codes.is_some_and(|codes| codes.contains(&"stopped".into())),
+        "{observed:#}"
+    );
     lab.power_off("c1")?;
-    let (seen, took) = read_status(&terraform)?;
+    let (observed, took) = read_status(&terraform)?;
     eprintln!("a look with a dead server took {took:?}, and {usual:?} without one, Terraform included");
     ensure!(took < longest, "it took {took:?} of {longest:?}");
-    assert_eq!(seen["members"]["c1"]["reachable"], false);
+    assert_eq!(observed["members"]["c1"]["reachable"], false);
     assert_eq!(
-        (&seen["has_quorum"], &seen["failures_tolerated"]),
+        (&observed["has_quorum"], &observed["failures_tolerated"]),
         (&true.into(), &0.into())
     );
     ensure!(
-        problem_lines(&seen).contains("c1: its server can't be reached"),
-        "{seen:#}"
+        problem_lines(&observed).contains("c1: its server can't be reached"),
+        "{observed:#}"
     );
     lab.power_off("b1")?;
     eventually("the lost quorum shows", || {
-        let (seen, _) = read_status(&terraform)?;
+        let (observed, _) = read_status(&terraform)?;
         // Those that were not reached might be one without a1.
-        Ok(seen["has_quorum"].is_null() && seen["members"]["a1"]["version"] == "3.5.30")
+        Ok(observed["has_quorum"].is_null() && observed["members"]["a1"]["version"] == "3.5.30")
     })?;
-    let (seen, took) = read_status(&terraform)?;
-    eprintln!("{}\n({took:?})", problem_lines(&seen));
+    let (observed, took) = read_status(&terraform)?;
+    eprintln!("{}\n({took:?})", problem_lines(&observed));
     ensure!(took < longest, "it took {took:?} of {longest:?}");
     ensure!(
-        problem_lines(&seen)
+        problem_lines(&observed)
             .starts_with("it is unknown whether there is a quorum. 0 of 3 voting members are known to be healthy"),
-        "{seen:#}"
+        "{observed:#}"
     );
     Ok(())
 }
@@ -223,17 +234,17 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let good = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?;
     terraform.write_config_and_init(&(good.render() + STATUS_HCL))?;
     terraform.apply()?;
-    let (seen, _) = read_status(&terraform)?;
-    ensure!(seen["healthy"] == true, "{}", problem_lines(&seen));
-    let fsync = |seen: &Value| seen["members"]["c1"]["wal_fsync_ms"].as_f64();
-    ensure!(fsync(&seen).is_some_and(|ms| ms > 0.0), "{:#}", seen["members"]);
+    let (observed, _) = read_status(&terraform)?;
+    ensure!(observed["healthy"] == true, "{}", problem_lines(&observed));
+    let fsync = |observed: &Value| observed["members"]["c1"]["wal_fsync_ms"].as_f64();
+    ensure!(fsync(&observed).is_some_and(|ms| ms > 0.0), "{:#}", observed["members"]);
 
     // A disk: the status has it while there are writes, and the change of the member that comes next.
     lab.set_disk_write_limit("c1", data, 20)?;
     let writer = Writer::start(&lab, &["a1"])?;
     eventually("the slow disk shows", || {
-        let (seen, _) = read_status(&terraform)?;
-        Ok(problem_lines(&seen).contains("c1: its disk takes ") && fsync(&seen).is_some_and(|ms| ms > 100.0))
+        let (observed, _) = read_status(&terraform)?;
+        Ok(problem_lines(&observed).contains("c1: its disk takes ") && fsync(&observed).is_some_and(|ms| ms > 100.0))
     })?;
     // A clock as well.
     fake_clock(&lab, "c1", "20 seconds")?;
@@ -245,18 +256,18 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
         // Terraform breaks lines.
         Ok(terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    let said = change("20000")?;
+    let output = change("20000")?;
     ensure!(
-        said.contains("Member c1 is up, with warnings")
-            && said.contains("ms for a synchronous write of etcd's log")
-            && said.contains("s ahead of the clock of the machine that runs Terraform"),
-        "{said}"
+        output.contains("Member c1 is up, with warnings")
+            && output.contains("ms for a synchronous write of etcd's log")
+            && output.contains("s ahead of the clock of the machine that runs Terraform"),
+        "{output}"
     );
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
     lab.set_disk_write_limit("c1", data, 100_000)?;
     eventually("a quick disk shows", || {
-        let (seen, _) = read_status(&terraform)?;
-        Ok(!problem_lines(&seen).contains("its disk takes"))
+        let (observed, _) = read_status(&terraform)?;
+        Ok(!problem_lines(&observed).contains("its disk takes"))
     })?;
 
     // A line that is long and poor.
@@ -266,17 +277,17 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let mut last = Value::Null;
     eventually("the poor line shows", || {
         last = read_status(&terraform)?.0;
-        let said = problem_lines(&last);
-        Ok(said.contains("That is too long for an election timeout of 1000 ms")
-            && said.contains("% of the packets from "))
+        let output = problem_lines(&last);
+        Ok(output.contains("That is too long for an election timeout of 1000 ms")
+            && output.contains("% of the packets from "))
     })
     .with_context(|| format!("{:#}\n{:#}", last["problems"], last["links"]))?;
     eprintln!("{}", problem_lines(&last));
-    let said = change("30000")?;
+    let output = change("30000")?;
     ensure!(
-        said.contains("Server c1 has a round trip of 2")
-            && said.contains("That is too long for an election timeout of 1000 ms"),
-        "{said}"
+        output.contains("Server c1 has a round trip of 2")
+            && output.contains("That is too long for an election timeout of 1000 ms"),
+        "{output}"
     );
     lab.set_link_delay("A", "C", Delay::ms(0.0))?;
     lab.set_link_delay("B", "C", Delay::ms(0.0))?;
@@ -293,14 +304,14 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     eventually("nc listens", || {
         Ok(!lab.exec("c1", "ss -Hltn 'sport = :2380'")?.stdout.is_empty())
     })?;
-    let (seen, _) = read_status(&terraform)?;
-    let said = problem_lines(&seen);
+    let (observed, _) = read_status(&terraform)?;
+    let output = problem_lines(&observed);
     ensure!(
-        said.contains("c1: etcd's port 2380 is in use by nc (process "),
-        "{said}"
+        output.contains("c1: etcd's port 2380 is in use by nc (process "),
+        "{output}"
     );
-    let said = terraform.apply_expecting_failure()?;
-    ensure!(said.contains("2380") && said.contains("nc (process "), "{said}");
+    let output = terraform.apply_expecting_failure()?;
+    ensure!(output.contains("2380") && output.contains("nc (process "), "{output}");
     lab.exec("c1", "pkill -x nc")?;
     taker.wait()?;
     terraform.apply()?;
@@ -320,15 +331,19 @@ fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()>
     // Existing connections are unaffected, so force new ones.
     lab.exec("b1", "systemctl restart etcd-main")?.ok()?;
     eventually("the rejections show", || {
-        let (seen, _) = read_status(&terraform)?;
-        let rejected = seen["members"]["a1"]["rejected"]
+        let (observed, _) = read_status(&terraform)?;
+        let rejected = observed["members"]["a1"]["rejected"]
             .as_array()
             .cloned()
             .unwrap_or_default();
-        Ok(problem_lines(&seen).contains("b1 does not reach a1")
+        Ok(problem_lines(&observed).contains("b1 does not reach a1")
             && rejected.iter().any(|one| one["address"] == "203.0.113.29"))
     })?;
-    let (seen, _) = read_status(&terraform)?;
-    eprintln!("{}\n{:#}", problem_lines(&seen), seen["members"]["a1"]["rejected"]);
+    let (observed, _) = read_status(&terraform)?;
+    eprintln!(
+        "{}\n{:#}",
+        problem_lines(&observed),
+        observed["members"]["a1"]["rejected"]
+    );
     Ok(())
 }

@@ -83,10 +83,10 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
         "main.tf",
         &(text.replace(&member, &format!("{member}snapshots = {{ schedule = \"daily\" }}\n")) + AUTH_HCL),
     )?;
-    let said = terraform.apply()?;
+    let output = terraform.apply()?;
     ensure!(
-        said.matches("#1 no restart").count() == 3 && member_start_times(&lab, &THREE_HOSTS)? == before,
-        "{said}"
+        output.matches("#1 no restart").count() == 3 && member_start_times(&lab, &THREE_HOSTS)? == before,
+        "{output}"
     );
 
     let cluster = terraform.attributes("etcd_cluster.main")?;
@@ -124,8 +124,8 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
     eventually("the journal names the certificate", || {
         Ok(run_on(&lab, "b1", "journalctl -u etcd-snapshot@main")?.contains("operator.crt has expired"))
     })?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("expired") && !said.contains("depends_on"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("expired") && !output.contains("depends_on"), "{output}");
     run_on(&lab, "b1", TAKE_SNAPSHOT_COMMAND)?;
     terraform.destroy()?;
     assert_no_leftovers(&lab)
@@ -150,8 +150,9 @@ fn one_key_is_overwritten_far_past_the_quota() -> Result<()> {
             "a1",
             "for n in 1 2 3 4 5 6 7 8 9 10; do head -c 200000 /dev/zero | etcdctl-main put one || exit; done",
         )?;
-        let answer: serde_json::Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "get --keys-only -w json one")?)?;
-        let revision = answer["header"]["revision"].as_i64().context("no revision")? - 2;
+        let response: serde_json::Value =
+            serde_json::from_str(&run_etcdctl(&lab, "a1", "get --keys-only -w json one")?)?;
+        let revision = response["header"]["revision"].as_i64().context("no revision")? - 2;
         eventually("the history is compacted", || {
             Ok(run_etcdctl(&lab, "a1", &format!("get --keys-only --rev={revision} one")).is_err())
         })?;
@@ -193,10 +194,10 @@ fn certificate_lifetime_and_extra_names_restart_no_member() -> Result<()> {
     );
 
     terraform.write_file("main.tf", &short.with_member("metrics", "{}").render())?;
-    let said = terraform.apply()?;
+    let output = terraform.apply()?;
     ensure!(
-        said.contains("restarts: configuration") && member_start_times(&lab, &["a1"])? != before,
-        "{said}"
+        output.contains("restarts: configuration") && member_start_times(&lab, &["a1"])? != before,
+        "{output}"
     );
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Golden files of the flows that other tests run, so they need no lab of their own. Each flow names only scripts that always run.
-//! Retries, the leader and the order of Terraform's calls decide about other scripts, which are left out.
+//! Golden files of the flows that other tests run, so they need no lab of their own. Each flow names only scripts that
+//! always run. Retries, the leader and the order of Terraform's calls decide about other scripts, which are left out.
 
 use anyhow::{Context, Result};
 use etcd_lab::Lab;
@@ -87,7 +87,7 @@ pub(crate) const ADOPT: Flow = Flow(
     ],
 );
 
-/// The first founder is a2. The others wait for a measured time before they start.
+/// The first initial member is a2. The others wait for a measured time before they start.
 pub(crate) const RESTORE: Flow = Flow(
     "restore",
     &[
@@ -111,7 +111,8 @@ pub(crate) const RECOVER_OTHERS: Flow = Flow(
     &[on(&["b2"], "stopping the member of the old cluster")],
 );
 
-/// The number after each of these differs between runs, and [`without_chance`] does not recognise it.
+/// Prefixes of numbers to replace with a placeholder. The number after each differs between runs, and
+/// [`without_chance`] does not recognize it.
 const VARYING: [&str; 8] = [
     // The provider measures the network.
     "\nheartbeat-interval: ",
@@ -172,12 +173,13 @@ pub(crate) struct Recording(TempDir);
 
 impl Recording {
     pub(crate) fn start(terraform: &mut Terraform<'_>) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        terraform.set_environment("ACCEPTANCE_SCRIPTS", &folder.path().display().to_string());
-        Ok(Self(folder))
+        let dir = tempfile::tempdir()?;
+        terraform.set_environment("ACCEPTANCE_SCRIPTS", &dir.path().display().to_string());
+        Ok(Self(dir))
     }
 
-    /// Only one test may call this for a flow: the variations of a test send other scripts.
+    /// Compares the recorded scripts with the golden files of `flows`. Only one test may call this for a flow, since
+    /// the variations of a test send other scripts.
     pub(crate) fn compare(&self, lab: &Lab, flows: &[Flow]) -> Result<()> {
         // A provider of the release profile records nothing.
         if std::env::var_os("ACCEPTANCE_PROVIDER").is_some() {

@@ -1,5 +1,6 @@
-//! Golden files of the scripts that run as root, as they are sent: a review sees what changes. A file of `src` that is part of one is named in its
-//! place, as it is reviewed there. After a change that is meant, `INSTA_UPDATE=always INSTA_FORCE_PASS=1` writes them again.
+//! Golden files of the scripts that run as root, as they are sent: a review sees what changes. A file of `src` that is
+//! part of one is named in its place, as it is reviewed there. After a change that is meant,
+//! `INSTA_UPDATE=always INSTA_FORCE_PASS=1` writes them again.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,8 @@ use crate::lab_prefix;
 
 pub(crate) mod flows;
 
-/// Puts placeholders for the values that differ between runs: random numbers, checksums, keys, certificates and times.
+/// Replaces the values that differ between runs with placeholders: random numbers, checksums, keys, certificates and
+/// times.
 fn without_chance(text: &str) -> String {
     let mut kept = String::new();
     let mut secret = false;
@@ -68,8 +70,8 @@ fn without_chance(text: &str) -> String {
 fn parts() -> Result<Vec<(String, String)>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (mut folders, mut found) = (vec![root.join("src")], Vec::new());
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder)? {
+    while let Some(dir) = folders.pop() {
+        for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             if path.is_dir() {
                 folders.push(path);
@@ -86,13 +88,13 @@ fn parts() -> Result<Vec<(String, String)>> {
 /// A script that the provider recorded.
 struct Sent {
     target: String,
-    /// With `_` for each `/`.
+    /// The script's title, with `_` for each `/`.
     title: String,
     file: PathBuf,
 }
 
 impl Sent {
-    /// The one of these hosts that it was sent to.
+    /// The host among `hosts` that the script was sent to, if any.
     fn host<'a>(&self, lab: &Lab, hosts: &[&'a str]) -> Result<Option<&'a str>> {
         for &host in hosts {
             let address = lab.public_address(host)?.unwrap_or(lab.private_address(host)?);
@@ -103,7 +105,7 @@ impl Sent {
         Ok(None)
     }
 
-    /// With the name of each part in its place.
+    /// The script's text, with each included file of `parts` replaced by its name.
     fn text(&self, parts: &[(String, String)]) -> Result<String> {
         let mut text = std::fs::read_to_string(&self.file)?;
         for (name, part) in parts {
@@ -121,10 +123,10 @@ impl Sent {
     }
 }
 
-/// The scripts in this folder, the earliest first.
-fn sent(folder: &Path) -> Result<Vec<Sent>> {
+/// The scripts in this directory, the earliest first.
+fn sent(dir: &Path) -> Result<Vec<Sent>> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let mut words = name.splitn(3, ' ').skip(1).map(str::to_owned);
@@ -138,7 +140,7 @@ fn sent(folder: &Path) -> Result<Vec<Sent>> {
     Ok(all)
 }
 
-/// insta takes the folder of a golden file from the place of this call, so all of them are in one.
+/// insta takes the directory of a golden file from the place of this call, so all of them are in one.
 fn compare(name: &str, text: &str) {
     insta::assert_snapshot!(name, text);
 }
@@ -146,12 +148,12 @@ fn compare(name: &str, text: &str) {
 /// The first script of each title for each host, but those that an earlier step has with the same text.
 fn recorded(
     lab: &Lab,
-    folder: &Path,
+    dir: &Path,
     parts: &[(String, String)],
     before: &mut BTreeSet<(String, String)>,
 ) -> Result<String> {
     let mut first: BTreeMap<(String, String), String> = BTreeMap::new();
-    for script in sent(folder)? {
+    for script in sent(dir)? {
         if let Some(host) = script.host(lab, &["a1", "b1"])? {
             let text = without_chance(&script.text(parts)?);
             first.entry((script.title, host.to_owned())).or_insert(text);
@@ -165,19 +167,20 @@ fn recorded(
         .collect())
 }
 
-/// A script is put together from parts, and what one of them needs another one or the provider sets.
-fn every_variable_is_set(folder: &Path) -> Result<()> {
+/// Checks with shellcheck that the recorded scripts use no unset variable. A script is assembled from parts, and
+/// another part or the provider must set what one part needs.
+fn every_variable_is_set(dir: &Path) -> Result<()> {
     let mut by_title = BTreeMap::new();
-    for script in sent(folder)? {
+    for script in sent(dir)? {
         by_title.entry(script.title).or_insert(script.file);
     }
     let checked = std::process::Command::new("shellcheck")
         .args(["--shell=sh", "--include=SC2154", "--format=gcc"])
         .args(by_title.values())
         .output()?;
-    let said = String::from_utf8_lossy(&checked.stdout);
+    let output = String::from_utf8_lossy(&checked.stdout);
     // The functions that every script begins with set this one, and they are not recorded.
-    let unset: Vec<&str> = said
+    let unset: Vec<&str> = output
         .lines()
         .filter(|line| !line.contains(": changed is referenced"))
         .collect();
@@ -209,12 +212,12 @@ fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
     ];
     let parts = parts()?;
     let mut before = BTreeSet::new();
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let mut found = Vec::new();
     for (name, configuration) in steps {
-        let folder = folder.path().join(name);
-        std::fs::create_dir(&folder)?;
-        terraform.set_environment("ACCEPTANCE_SCRIPTS", &folder.display().to_string());
+        let dir = dir.path().join(name);
+        std::fs::create_dir(&dir)?;
+        terraform.set_environment("ACCEPTANCE_SCRIPTS", &dir.display().to_string());
         match configuration {
             Some(configuration) => {
                 terraform.write_file("main.tf", &configuration.render())?;
@@ -222,8 +225,8 @@ fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
             }
             None => drop(terraform.destroy()?),
         }
-        found.push((name, recorded(&lab, &folder, &parts, &mut before)?));
-        every_variable_is_set(&folder)?;
+        found.push((name, recorded(&lab, &dir, &parts, &mut before)?));
+        every_variable_is_set(&dir)?;
     }
     for (name, text) in found {
         ensure!(

@@ -1,4 +1,5 @@
-//! Access control: roles, users, and everything else that the provider does while it is on, with a client that is a user.
+//! Access control: roles, users, and all other operations of the provider while it is on, with a client that is an etcd
+//! user.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -17,7 +18,7 @@ use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// Roles, users, access control, and a look at the cluster.
+/// The HCL of roles, users, enabled access control, and a status data source.
 pub(crate) const ACCESS_CONTROL_HCL: &str = r#"
 resource "etcd_role" "writer" {
   cluster     = etcd_cluster.main
@@ -49,7 +50,7 @@ output "healthy"  { value = data.etcd_cluster_status.main.healthy }
 output "problems" { value = data.etcd_cluster_status.main.problems }
 "#;
 
-/// A certificate with the common name `writer`, for clients on these hosts.
+/// Issues a client certificate with the common name `writer`, and installs it on these hosts.
 pub(crate) fn install_writer_certificate(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
     let cluster = terraform.attributes("etcd_cluster.main")?;
     let authority = &cluster["certificate_authorities"]["client"];
@@ -69,7 +70,8 @@ pub(crate) fn install_writer_certificate(lab: &Lab, terraform: &Terraform<'_>, h
     Ok(())
 }
 
-/// `etcdctl` on the host with a certificate that lies there, and what it says.
+/// Runs `etcdctl` on the host with the certificate and key at the path `pair`. Returns whether it succeeded, and its
+/// output.
 fn etcdctl_with_certificate(
     lab: &Lab,
     host: &str,
@@ -81,11 +83,12 @@ fn etcdctl_with_certificate(
         "ETCDCTL_API=3 /opt/etcd/{version}/etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 \
          --cacert=/etc/etcd/main/pki/client-ca.crt --cert={pair}.crt --key={pair}.key {arguments}"
     );
-    let said = lab.exec(host, &script)?;
-    Ok((said.success(), said.stdout + &said.stderr))
+    let output = lab.exec(host, &script)?;
+    Ok((output.success(), output.stdout + &output.stderr))
 }
 
-/// Wants access control to be on, with the roles of [`ACCESS_CONTROL_HCL`] and their users, and the cluster to be well.
+/// Checks that access control is on and enforces the roles of [`ACCESS_CONTROL_HCL`] for their users, and that the
+/// cluster is healthy.
 pub(crate) fn assert_access_control_works(
     lab: &Lab,
     terraform: &Terraform<'_>,
@@ -103,8 +106,11 @@ pub(crate) fn assert_access_control_works(
     Ok(())
 }
 
-fn assert_permission_denied(said: &(bool, String)) -> Result<()> {
-    ensure!(!said.0 && said.1.contains("permission denied"), "not denied: {said:?}");
+fn assert_permission_denied(output: &(bool, String)) -> Result<()> {
+    ensure!(
+        !output.0 && output.1.contains("permission denied"),
+        "not denied: {output:?}"
+    );
     Ok(())
 }
 
@@ -134,24 +140,24 @@ fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
 
 fn check_operations_with_access_control(name: &str, version: &str) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).start()?;
-    let mut scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
+    let mut fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
     let of = |hosts: &[&str]| Configuration::new(&lab, hosts, version);
-    let apply = |scene: &ClusterFixture<'_>, configuration: &Configuration, what: &str| -> Result<()> {
-        scene
+    let apply = |fixture: &ClusterFixture<'_>, configuration: &Configuration, what: &str| -> Result<()> {
+        fixture
             .terraform
             .write_file("main.tf", &(configuration.render() + ACCESS_CONTROL_HCL))?;
         let began = std::time::Instant::now();
-        scene.terraform.apply().with_context(|| what.to_owned())?;
+        fixture.terraform.apply().with_context(|| what.to_owned())?;
         eprintln!(
             "{what}, with access control on, etcd {version}: applied in {:.1?}",
             began.elapsed()
         );
-        scene.assert_healthy().with_context(|| what.to_owned())
+        fixture.assert_healthy().with_context(|| what.to_owned())
     };
-    install_writer_certificate(&lab, &scene.terraform, &["a1", "a2", "b1", "b2", "c1"])?;
+    install_writer_certificate(&lab, &fixture.terraform, &["a1", "a2", "b1", "b2", "c1"])?;
     run_etcdctl(&lab, "a1", "put motd hello")?;
     run_etcdctl(&lab, "a1", "put secret 42")?;
-    apply(&scene, &of(&THREE_HOSTS)?, "roles, users and access control")?;
+    apply(&fixture, &of(&THREE_HOSTS)?, "roles, users and access control")?;
 
     // The permissions are enforced.
     let (client, own) = ("/etc/plain-client/client", "/etc/etcd/main/pki/server");
@@ -168,15 +174,15 @@ fn check_operations_with_access_control(name: &str, version: &str) -> Result<()>
         .exec("b1", "stat -c '%U %a' /etc/etcd/main/pki/operator.key")?
         .ok()?;
     ensure!(key.trim() == "root 600", "{key}");
-    let state = std::fs::read_to_string(scene.terraform.work_dir().join("terraform.tfstate"))?;
+    let state = std::fs::read_to_string(fixture.terraform.work_dir().join("terraform.tfstate"))?;
     ensure!(!state.contains("correct horse"), "the password is in the state");
 
     // Manual changes show as drift and are repaired. Users that others made stay.
     run_etcdctl(&lab, "a1", "role grant-permission writer read secret")?;
     run_etcdctl(&lab, "a1", "user revoke-role writer writer")?;
     run_etcdctl(&lab, "a1", "user add theirs --no-password")?;
-    ensure!(scene.terraform.assert_empty_plan().is_err(), "drift is not shown");
-    apply(&scene, &of(&THREE_HOSTS)?, "drift")?;
+    ensure!(fixture.terraform.assert_empty_plan().is_err(), "drift is not shown");
+    apply(&fixture, &of(&THREE_HOSTS)?, "drift")?;
     assert_permission_denied(&writer_says("get secret")?)?;
     ensure!(writer_says("put written/x 2")?.0);
     ensure!(run_etcdctl(&lab, "a1", "user list")?.contains("theirs"));
@@ -199,82 +205,82 @@ fn check_operations_with_access_control(name: &str, version: &str) -> Result<()>
         ("etcd_user.writer", r#""name":"writer","#),
         ("etcd_auth.main", ""),
     ] {
-        scene.terraform.run(&["state", "rm", resource])?.ok()?;
+        fixture.terraform.run(&["state", "rm", resource])?.ok()?;
         let id = format!(r#"{{"cluster":"main",{name}"servers":{servers}}}"#);
         let import = ["import", "-input=false", "-no-color", resource, id.as_str()];
-        scene
+        fixture
             .terraform
             .run(&import)?
             .ok()
             .with_context(|| resource.to_owned())?;
     }
-    scene.terraform.assert_empty_plan().context("after the import")?;
+    fixture.terraform.assert_empty_plan().context("after the import")?;
 
     // Everything else, while the client that is a user writes.
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
     writer.add_host("a2");
-    scene.member_hosts = vec!["a1", "a2", "b1", "c1"];
-    apply(&scene, &of(&scene.member_hosts)?, "3 to 4")?;
+    fixture.member_hosts = vec!["a1", "a2", "b1", "c1"];
+    apply(&fixture, &of(&fixture.member_hosts)?, "3 to 4")?;
     writer.remove_host("a1");
-    scene.member_hosts = vec!["a2", "b1", "c1"];
-    apply(&scene, &of(&scene.member_hosts)?, "4 to 3")?;
+    fixture.member_hosts = vec!["a2", "b1", "c1"];
+    apply(&fixture, &of(&fixture.member_hosts)?, "4 to 3")?;
     let option =
         |hosts: &[&str]| Ok::<_, anyhow::Error>(of(hosts)?.with_member("config", "{ \"snapshot-count\" = \"20000\" }"));
-    let before = member_start_times(&lab, &scene.member_hosts)?;
-    apply(&scene, &option(&scene.member_hosts)?, "another option")?;
-    for (host, time) in member_start_times(&lab, &scene.member_hosts)? {
+    let before = member_start_times(&lab, &fixture.member_hosts)?;
+    apply(&fixture, &option(&fixture.member_hosts)?, "another option")?;
+    for (host, time) in member_start_times(&lab, &fixture.member_hosts)? {
         ensure!(before[&host] != time, "{host} was not restarted");
     }
     lab.power_off("b1")?;
     writer.remove_host("b1");
     writer.add_host("b2");
-    scene.member_hosts = vec!["a2", "b2", "c1"];
-    apply(&scene, &option(&scene.member_hosts)?, "a dead server replaced")?;
+    fixture.member_hosts = vec!["a2", "b2", "c1"];
+    apply(&fixture, &option(&fixture.member_hosts)?, "a dead server replaced")?;
     ensure!(member_list(&lab, "a2")?.len() == 3);
-    let outputs = scene.terraform.state()?["values"]["outputs"].take();
+    let outputs = fixture.terraform.state()?["values"]["outputs"].take();
     ensure!(outputs["healthy"]["value"] == true, "{outputs:#}");
     let written = writer.stop()?;
     eprintln!("all of it, etcd {version}: {written}");
     written.assert_nothing_lost()?;
 
-    // Authorities replaced: the client that is a user needs another certificate from then on, and root's is renewed.
+    // CAs rotated: the client that is a user needs another certificate from then on, and root's is renewed.
     for step in ["both are trusted", "the new ones issue", "the old ones are gone"] {
-        let rotated = option(&scene.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
-        scene
+        let rotated = option(&fixture.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
+        fixture
             .terraform
             .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL))?;
-        scene.terraform.apply().with_context(|| step.to_owned())?;
+        fixture.terraform.apply().with_context(|| step.to_owned())?;
     }
-    eventually("the cluster is whole", || Ok(scene.assert_healthy().is_ok()))?;
+    eventually("the cluster is whole", || Ok(fixture.assert_healthy().is_ok()))?;
 
     // A configuration can't lock root out.
     let root = "resource \"etcd_user\" \"root\" {\n  cluster = etcd_cluster.main\n  name = \"root\"\n  roles = []\n}\n";
-    let rotated = option(&scene.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
-    scene
+    let rotated = option(&fixture.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
+    fixture
         .terraform
         .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL + root))?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("no user could administer the cluster"), "{refused}");
-    scene
+    fixture
         .terraform
         .write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL))?;
 
-    scene.terraform.destroy()?;
-    for host in &scene.member_hosts {
+    fixture.terraform.destroy()?;
+    for host in &fixture.member_hosts {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
     Ok(())
 }
 
-/// etcd refuses a write that meets a change of users or roles, so each of these blocks gets into the way of the others. Those that a create
-/// finds there already have a key in etcd, which is deleted with them.
+/// etcd refuses a write that meets a change of users or roles, so each of these blocks gets into the way of the others.
+/// Those that a create finds there already have a key in etcd, which is deleted with them.
 #[test]
 fn many_roles_and_users_change_at_once() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("access-many"))
         .only_hosts(&["a1"])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
     let base = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
     let many = r#"
 resource "etcd_role" "many" {
@@ -293,17 +299,19 @@ resource "etcd_user" "many" {
 "#;
     let auth =
         "resource \"etcd_auth\" \"main\" {\n  cluster    = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n";
-    scene.terraform.write_file("main.tf", &format!("{base}{auth}"))?;
-    scene.terraform.apply()?;
-    scene.terraform.write_file("main.tf", &format!("{base}{auth}{many}"))?;
-    scene.terraform.apply()?;
-    scene
+    fixture.terraform.write_file("main.tf", &format!("{base}{auth}"))?;
+    fixture.terraform.apply()?;
+    fixture
+        .terraform
+        .write_file("main.tf", &format!("{base}{auth}{many}"))?;
+    fixture.terraform.apply()?;
+    fixture
         .terraform
         .run(&["state", "rm", "etcd_role.many", "etcd_user.many"])?
         .ok()?;
-    scene.terraform.apply()?;
-    scene.terraform.write_file("main.tf", &base)?;
-    scene.terraform.apply()?;
+    fixture.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &base)?;
+    fixture.terraform.apply()?;
     for kind in ["user", "role"] {
         let left = run_etcdctl(&lab, "a1", &format!("{kind} list"))?;
         ensure!(left.trim() == "root", "{kind}s are left: {left}");
@@ -311,7 +319,7 @@ resource "etcd_user" "many" {
     Ok(())
 }
 
-/// In between, clients have no other rights than before and after.
+/// During the replacement, clients have the same permissions as before and after it.
 #[test]
 fn roles_and_access_control_are_replaced() -> Result<()> {
     check_access_control_replacement("access-replaced", TestExtent::Core)
@@ -325,13 +333,13 @@ fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
 
 fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&["a1"]).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &["a1"])?;
-    install_writer_certificate(&lab, &scene.terraform, &["a1"])?;
+    let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
+    install_writer_certificate(&lab, &fixture.terraform, &["a1"])?;
     run_etcdctl(&lab, "a1", "put motd hello")?;
     let access = ACCESS_CONTROL_HCL.split("data \"").next().unwrap_or_default();
     let text = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render() + access;
-    scene.terraform.write_file("main.tf", &text)?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &text)?;
+    fixture.terraform.apply()?;
     let rights = || -> Result<()> {
         let says =
             |arguments| etcdctl_with_certificate(&lab, "a1", ETCD_VERSION, "/etc/plain-client/client", arguments);
@@ -351,17 +359,17 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
             let replace = format!("-replace={replaced}");
             let mut apply = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
             match tainted {
-                true => drop(scene.terraform.run(&["taint", replaced])?.ok()?),
+                true => drop(fixture.terraform.run(&["taint", replaced])?.ok()?),
                 false => apply.push(&replace),
             }
-            let said = scene.terraform.run(&apply)?.ok()?;
-            ensure!(said.contains("1 added, 0 changed, 1 destroyed"), "{said}");
+            let output = fixture.terraform.run(&apply)?.ok()?;
+            ensure!(output.contains("1 added, 0 changed, 1 destroyed"), "{output}");
             rights().with_context(|| replaced.to_owned())?;
             ensure!(revision()? == before, "{replaced}: something was changed in between");
-            scene.terraform.assert_empty_plan()?;
+            fixture.terraform.assert_empty_plan()?;
         }
     }
-    scene
+    fixture
         .terraform
         .run(&["apply", "-auto-approve", "-replace=etcd_user.guest"])?
         .ok()?;
@@ -378,7 +386,7 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
     // With other permissions at the same time.
     let fewer = text.replace(", { access = \"read\", key = \"motd\" }", "");
     ensure!(fewer != text);
-    scene.terraform.write_file("main.tf", &fewer)?;
+    fixture.terraform.write_file("main.tf", &fewer)?;
     let replace = [
         "apply",
         "-auto-approve",
@@ -386,12 +394,12 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
         "-no-color",
         "-replace=etcd_role.writer",
     ];
-    scene.terraform.run(&replace)?.ok()?;
+    fixture.terraform.run(&replace)?.ok()?;
     rights()?;
     let role = run_etcdctl(&lab, "a1", "role get writer")?;
     ensure!(role.contains("written/") && !role.contains("motd"), "{role}");
-    scene.terraform.write_file("main.tf", &text)?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &text)?;
+    fixture.terraform.apply()?;
 
     // Their blocks get other names: refused without `moved`, and nothing to do with it.
     let mut renamed = text.clone();
@@ -405,14 +413,14 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
             .replace(&format!("etcd_{kind}.{name}"), &format!("etcd_{kind}.other"));
         moved += &format!("moved {{\n  from = etcd_{kind}.{name}\n  to   = etcd_{kind}.other\n}}\n");
     }
-    scene.terraform.write_file("main.tf", &renamed)?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    fixture.terraform.write_file("main.tf", &renamed)?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("from = etcd_role.<old>"), "{refused}");
     let only_auth = text.replace("\"etcd_auth\" \"main\"", "\"etcd_auth\" \"other\"");
     let aliased = move_to_provider_alias(&only_auth, &["\"etcd_auth\" \"other\" {"])?;
     for text in [only_auth, aliased] {
-        scene.terraform.write_file("main.tf", &text)?;
-        let refused = scene.terraform.apply_expecting_failure()?;
+        fixture.terraform.write_file("main.tf", &text)?;
+        let refused = fixture.terraform.apply_expecting_failure()?;
         ensure!(refused.contains("from = etcd_auth.<old>"), "{refused}");
     }
     rights()?;
@@ -421,7 +429,7 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
     }
 
     // An apply with `create_before_destroy` was cut off: the state has the old object, and not yet the new one.
-    let file = scene.terraform.work_dir().join("terraform.tfstate");
+    let file = fixture.terraform.work_dir().join("terraform.tfstate");
     let mut state: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;
     for resource in state["resources"].as_array_mut().context("no resources")? {
         if resource["type"] == "etcd_auth" {
@@ -429,17 +437,17 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
         }
     }
     std::fs::write(&file, state.to_string())?;
-    scene.terraform.write_file("main.tf", &text)?;
-    let refused = scene.terraform.apply_expecting_failure()?;
+    fixture.terraform.write_file("main.tf", &text)?;
+    let refused = fixture.terraform.apply_expecting_failure()?;
     ensure!(refused.contains("run `terraform state rm`"), "{refused}");
-    scene.terraform.run(&["state", "rm", "etcd_auth.main"])?.ok()?;
-    scene.terraform.apply()?;
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.run(&["state", "rm", "etcd_auth.main"])?.ok()?;
+    fixture.terraform.apply()?;
+    fixture.terraform.assert_empty_plan()?;
     rights()?;
 
-    scene.terraform.write_file("main.tf", &(renamed + &moved))?;
-    scene.terraform.apply()?;
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.write_file("main.tf", &(renamed + &moved))?;
+    fixture.terraform.apply()?;
+    fixture.terraform.assert_empty_plan()?;
     rights()?;
 
     // Terraform makes a normal plan first, in which they are created again.
@@ -449,13 +457,13 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
         "etcd_auth.other",
         "etcd_cluster.main",
     ] {
-        scene.terraform.run(&["taint", address])?.ok()?;
+        fixture.terraform.run(&["taint", address])?.ok()?;
     }
-    scene.terraform.destroy().map(drop)
+    fixture.terraform.destroy().map(drop)
 }
 
-/// A plan and an apply work when root's certificates on the servers have ended, though nothing else there may do everything; and the apply
-/// leaves others, which are short-lived.
+/// A plan and an apply work after root's certificates on the servers have expired, although no other certificate there
+/// has full access. The apply leaves new, short-lived ones.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_renews_roots_expired_certificates() -> Result<()> {
@@ -463,13 +471,13 @@ fn an_apply_renews_roots_expired_certificates() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("access-ended"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
-    // Without the look at the cluster, which is a change of its own.
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, version)?;
+    // Without the status data source, which is a change of its own.
     let access = ACCESS_CONTROL_HCL.split("data \"").next().unwrap_or_default();
     let configuration = Configuration::new(&lab, &THREE_HOSTS, version)?.render() + access;
-    scene.terraform.write_file("main.tf", &configuration)?;
-    scene.terraform.apply()?;
-    let cluster = scene.terraform.attributes("etcd_cluster.main")?;
+    fixture.terraform.write_file("main.tf", &configuration)?;
+    fixture.terraform.apply()?;
+    let cluster = fixture.terraform.attributes("etcd_cluster.main")?;
     let authority = &cluster["certificate_authorities"]["client"];
     let text = |name: &str| authority[name].as_str().map(str::to_owned).context("no authority");
     let ca = Ca::from_pem(&text("certificate")?, &PrivateKeyPem::new(text("private_key")?))?;
@@ -484,7 +492,7 @@ fn an_apply_renews_roots_expired_certificates() -> Result<()> {
         ensure!(!own.0, "an ended certificate is accepted: {own:?}");
     }
     let before = member_start_times(&lab, &THREE_HOSTS)?;
-    let plan = scene
+    let plan = fixture
         .terraform
         .run(&["plan", "-input=false", "-detailed-exitcode", "-no-color"])?;
     ensure!(
@@ -494,8 +502,8 @@ fn an_apply_renews_roots_expired_certificates() -> Result<()> {
         plan.stdout,
         plan.stderr
     );
-    scene.terraform.apply()?;
-    scene.terraform.assert_empty_plan()?;
+    fixture.terraform.apply()?;
+    fixture.terraform.assert_empty_plan()?;
     ensure!(
         member_start_times(&lab, &THREE_HOSTS)? == before,
         "a member was restarted for it"
@@ -509,7 +517,7 @@ fn an_apply_renews_roots_expired_certificates() -> Result<()> {
         ensure!(!ends(3600)?, "it does not last as long as its authority");
         ensure!(etcdctl_with_certificate(&lab, host, version, "/etc/etcd/main/pki/operator", "user list")?.0);
     }
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Certificates are issued again, and authorities replaced, while a client writes: no link is cut.
+//! Certificates are issued again, and CAs rotated, while a client writes: no link is cut.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -36,7 +36,7 @@ fn all_checksums_changed(before: &BTreeMap<String, String>, after: &BTreeMap<Str
     before.iter().all(|(host, sum)| after[host] != *sum)
 }
 
-/// How many certificates a file holds on each host.
+/// How many certificates `peer-ca.crt` holds on each host.
 fn trusted_peer_ca_counts(lab: &Lab, hosts: &[&str]) -> Result<Vec<usize>> {
     let counts = hosts.iter().map(|host| {
         let count = lab.exec(host, "grep -c BEGIN /etc/etcd/main/pki/peer-ca.crt")?.ok()?;
@@ -57,13 +57,13 @@ fn the_cas_are_rotated_at_a_distance() -> Result<()> {
     check_ca_rotation("rotate-far", 50.0)
 }
 
-fn check_ca_rotation(name: &str, one_way: f64) -> Result<()> {
+fn check_ca_rotation(name: &str, one_way_ms: f64) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(name)).start()?;
-    lab.set_all_link_delays(Delay::ms(one_way))?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    lab.set_all_link_delays(Delay::ms(one_way_ms))?;
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
     let configuration =
         Configuration::new(&lab, &FIVE_HOSTS, TESTED_ETCD_VERSION)?.with_cluster("tls", "{ ca_rotation = \"2027\" }");
-    scene.terraform.write_file("main.tf", &configuration.render())?;
+    fixture.terraform.write_file("main.tf", &configuration.render())?;
     let (before, leaves) = (
         member_start_times(&lab, &FIVE_HOSTS)?,
         pki_file_checksums(&lab, &FIVE_HOSTS, "peer.crt")?,
@@ -71,7 +71,7 @@ fn check_ca_rotation(name: &str, one_way: f64) -> Result<()> {
     let writer = Writer::start(&lab, &FIVE_HOSTS)?;
     let begun = Instant::now();
 
-    scene.terraform.apply().context("step 1")?;
+    fixture.terraform.apply().context("step 1")?;
     let both = member_start_times(&lab, &FIVE_HOSTS)?;
     ensure!(trusted_peer_ca_counts(&lab, &FIVE_HOSTS)? == [2; 5], "both are trusted");
     ensure!(
@@ -83,8 +83,8 @@ fn check_ca_rotation(name: &str, one_way: f64) -> Result<()> {
         "certificates are issued in the second step"
     );
 
-    let said = scene.terraform.apply().context("step 2")?;
-    ensure!(!said.contains("certificate-lifetime-extended"), "{said}");
+    let output = fixture.terraform.apply().context("step 2")?;
+    ensure!(!output.contains("certificate-lifetime-extended"), "{output}");
     ensure!(
         member_start_times(&lab, &FIVE_HOSTS)? == both,
         "issuing needs no restart"
@@ -100,7 +100,7 @@ fn check_ca_rotation(name: &str, one_way: f64) -> Result<()> {
     for host in FIVE_HOSTS {
         writer.add_host(host);
     }
-    scene.terraform.apply().context("step 3")?;
+    fixture.terraform.apply().context("step 3")?;
     ensure!(
         trusted_peer_ca_counts(&lab, &FIVE_HOSTS)? == [1; 5],
         "only the new one is trusted"
@@ -109,18 +109,19 @@ fn check_ca_rotation(name: &str, one_way: f64) -> Result<()> {
     let written = writer.stop()?;
     eprintln!(
         "other authorities for five members at {} ms: {took:.1?}; {written}",
-        2.0 * one_way
+        2.0 * one_way_ms
     );
     written.assert_nothing_lost()?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
-/// Gives every member the certificate for peers that it has with ten days left, as it will be one day.
-pub(crate) fn age_peer_certificates(scene: &ClusterFixture) -> Result<()> {
-    reissue_on_all_members(scene, "peer", "peer", 10)
+/// Reissues every member's peer certificate with ten days left, to simulate the passing of time.
+pub(crate) fn age_peer_certificates(fixture: &ClusterFixture) -> Result<()> {
+    reissue_on_all_members(fixture, "peer", "peer", 10)
 }
 
-/// Shell text that issues a certificate of this folder again, with so many days left. `$d` has the authority.
+/// Shell text that reissues the certificate `file` of the current directory with `days` days left. `$d` must contain
+/// the CA.
 pub(crate) fn reissue_script(file: &str, days: i32) -> String {
     format!(
         "openssl x509 -x509toreq -in {file}.crt -signkey {file}.key -copy_extensions copyall -out $d/r 2>/dev/null; \
@@ -129,26 +130,27 @@ pub(crate) fn reissue_script(file: &str, days: i32) -> String {
     )
 }
 
-/// Gives every member a certificate that it has with so many days left; none is left if they are less than 0.
-fn reissue_on_all_members(scene: &ClusterFixture, file: &str, authority: &str, days: i32) -> Result<()> {
-    let cluster = scene.terraform.attributes("etcd_cluster.main")?;
-    for host in &scene.member_hosts {
-        let said = reissue_on_host(scene.lab, host, &cluster, (file, authority), days)?;
-        ensure!(said.contains("will expire"), "{said}");
+/// Reissues the certificate `file` of every member with `days` days left. A negative number gives expired certificates.
+fn reissue_on_all_members(fixture: &ClusterFixture, file: &str, ca: &str, days: i32) -> Result<()> {
+    let cluster = fixture.terraform.attributes("etcd_cluster.main")?;
+    for host in &fixture.member_hosts {
+        let output = reissue_on_host(fixture.lab, host, &cluster, (file, ca), days)?;
+        ensure!(output.contains("will expire"), "{output}");
     }
     Ok(())
 }
 
-/// Has the cluster's authority sign a certificate of the host's member again, for so many days. Says whether it ends within 30.
+/// Has the cluster's CA reissue a certificate of the host's member with `days` days left. The returned output states
+/// whether it expires within 30 days.
 pub(crate) fn reissue_on_host(
     lab: &Lab,
     host: &str,
     cluster: &Value,
-    (file, authority): (&str, &str),
+    (file, ca): (&str, &str),
     days: i32,
 ) -> Result<String> {
-    let authority = &cluster["certificate_authorities"][authority];
-    let text = |name: &str| authority[name].as_str().context("no authority").map(shell_quote);
+    let ca = &cluster["certificate_authorities"][ca];
+    let text = |name: &str| ca[name].as_str().context("no authority").map(shell_quote);
     let script = format!(
         "set -eu; umask 077; cd /etc/etcd/main/pki; d=$(mktemp -d); printf '%s' {} >$d/ca.crt; printf '%s' {} >$d/ca.key; {}",
         text("certificate")?,
@@ -162,13 +164,13 @@ pub(crate) fn reissue_on_host(
 fn certificates_are_reissued_before_they_expire() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("renew")).only_hosts(&hosts).start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &hosts)?;
+    let fixture = ClusterFixture::bootstrap(&lab, &hosts)?;
     let usual = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?
         .with_cluster("tls", "{ certificate_lifetime = \"365d\" }");
     let patient = usual.clone().with_member("renew_before", hcl_string("48h"));
-    scene.terraform.write_file("main.tf", &patient.render())?;
-    scene.terraform.apply()?;
-    age_peer_certificates(&scene)?;
+    fixture.terraform.write_file("main.tf", &patient.render())?;
+    fixture.terraform.apply()?;
+    age_peer_certificates(&fixture)?;
     let (before, aged) = (
         member_start_times(&lab, &hosts)?,
         pki_file_checksums(&lab, &hosts, "peer.crt")?,
@@ -177,13 +179,13 @@ fn certificates_are_reissued_before_they_expire() -> Result<()> {
     let writer = Writer::start(&lab, &hosts)?;
     // Ten days are enough where the window is shorter.
     let plan = ["plan", "-no-color", "-input=false", "-detailed-exitcode"];
-    scene
+    fixture
         .terraform
         .run(&plan)?
         .ok()
         .context("it is renewed before its time")?;
-    scene.terraform.write_file("main.tf", &usual.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &usual.render())?;
+    fixture.terraform.apply()?;
     ensure!(
         all_checksums_changed(&aged, &pki_file_checksums(&lab, &hosts, "peer.crt")?),
         "it was not issued anew"
@@ -199,16 +201,19 @@ fn certificates_are_reissued_before_they_expire() -> Result<()> {
         Ok(lab.exec("a1", shown)?.success())
     })?;
     // All have expired, and an option changes too. The same apply renews them first, since that needs no restart.
-    for (file, authority) in CERTIFICATES_AND_CAS {
-        reissue_on_all_members(&scene, file, authority, -1)?;
+    for (file, ca) in CERTIFICATES_AND_CAS {
+        reissue_on_all_members(&fixture, file, ca, -1)?;
     }
     let other = usual.with_member("config", "{ \"snapshot-count\" = \"20001\" }");
-    scene.terraform.write_file("main.tf", &other.render())?;
-    let plan = scene.terraform.run(&["plan", "-no-color", "-input=false"])?;
-    let said = format!("{} {}", plan.stdout, plan.stderr);
-    ensure!(said.contains("Certificates of the cluster main have expired"), "{said}");
-    ensure!(!said.contains("Code: no-quorum"), "{said}");
-    scene
+    fixture.terraform.write_file("main.tf", &other.render())?;
+    let plan = fixture.terraform.run(&["plan", "-no-color", "-input=false"])?;
+    let output = format!("{} {}", plan.stdout, plan.stderr);
+    ensure!(
+        output.contains("Certificates of the cluster main have expired"),
+        "{output}"
+    );
+    ensure!(!output.contains("Code: no-quorum"), "{output}");
+    fixture
         .terraform
         .apply()
         .context("with expired certificates and another option")?;
@@ -219,10 +224,10 @@ fn certificates_are_reissued_before_they_expire() -> Result<()> {
     );
     let written = writer.stop()?;
     written.assert_nothing_lost()?;
-    scene.assert_healthy()
+    fixture.assert_healthy()
 }
 
-/// One word for the shell.
+/// Quotes `text` as one shell argument.
 fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

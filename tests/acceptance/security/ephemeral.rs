@@ -1,4 +1,5 @@
-//! An ephemeral tunnel and client certificate let another program in the same apply use the cluster. Neither is in the state or in a plan.
+//! An ephemeral tunnel and client certificate let another program in the same apply use the cluster. Neither is in the
+//! state or in a plan.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{LabSpec, cache_dir};
@@ -65,10 +66,10 @@ fn check_program_uses_tunnel(test: &str, terraform: &str) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix(test)).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, terraform)?;
     let etcdctl = cache_dir().join("etcd/3.6.16/etcdctl").display().to_string();
-    let seen = terraform.work_dir().join("seen");
+    let observed = terraform.work_dir().join("seen");
     let words = format!(
-        "ctl put greeting \"hello ${{var.revision}}\"; cp cert.pem {seen}.pem; echo \"$ADDRESS\" >{seen}; ss -Hltn >{seen}.ports",
-        seen = seen.display()
+        "ctl put greeting \"hello ${{var.revision}}\"; cp cert.pem {observed}.pem; echo \"$ADDRESS\" >{observed}; ss -Hltn >{observed}.ports",
+        observed = observed.display()
     );
     let configuration = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.render();
     terraform.write_config_and_init(&(configuration.clone() + &provisioner_hcl(&etcdctl, &words)))?;
@@ -80,8 +81,8 @@ fn check_program_uses_tunnel(test: &str, terraform: &str) -> Result<()> {
     );
 
     // Open while it was used, on loopback alone, and gone with the run.
-    let address = std::fs::read_to_string(&seen)?.trim().to_owned();
-    let ports = std::fs::read_to_string(seen.with_extension("ports"))?;
+    let address = std::fs::read_to_string(&observed)?.trim().to_owned();
+    let ports = std::fs::read_to_string(observed.with_extension("ports"))?;
     ensure!(
         address.starts_with("127.0.0.1:") && ports.contains(&address),
         "{address}: {ports}"
@@ -96,7 +97,7 @@ fn check_program_uses_tunnel(test: &str, terraform: &str) -> Result<()> {
     terraform
         .run(&["plan", "-input=false", "-var=revision=2", "-out=second.plan"])?
         .ok()?;
-    let certificate = std::fs::read_to_string(seen.with_extension("pem"))?;
+    let certificate = std::fs::read_to_string(observed.with_extension("pem"))?;
     let line = certificate.lines().nth(3).context("a certificate")?;
     for entry in std::fs::read_dir(terraform.work_dir())? {
         let path = entry?.path();
@@ -161,7 +162,7 @@ fn the_tunnel_fails_over_to_another_member() -> Result<()> {
     terraform.write_config_and_init(&(configuration + &provisioner_hcl(&etcdctl, &words)))?;
     let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("the tunnel is used", || Ok(ready.exists()))?;
-    // The first by name is the one that it goes through. It says nothing any more, not even that it is gone.
+    // The first by name is the one that it goes through. It goes silent without closing the connection.
     lab.power_off("a1")?;
     std::fs::write(&gone, "")?;
     running.wait()?.ok()?;
@@ -171,7 +172,7 @@ fn the_tunnel_fails_over_to_another_member() -> Result<()> {
         "{found}"
     );
 
-    // Without a quorum a plan goes on: it may be the one that is to help.
+    // Without a quorum a plan continues: it may be the one that is to help.
     lab.exec("b1", "systemctl stop etcd-main.service")?.ok()?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color", "-var=revision=2"])?;
     let words = planned.clone().ok()?;
@@ -193,14 +194,14 @@ fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
             .display()
             .to_string()
     };
-    let seen = terraform.work_dir().join("seen");
+    let observed = terraform.work_dir().join("seen");
     // Every client that checks a certificate at a socket, and another user who tries to get there.
     let words = format!(
         "for etcdctl in {clients}; do $etcdctl --endpoints=\"$ENDPOINT\" --cacert=ca.pem --cert=cert.pem --key=key.pem put $etcdctl yes; done; \
-         echo \"$ENDPOINT\" >{seen}; test -S \"$ADDRESS\"; stat -c %a \"$(dirname \"$ADDRESS\")\" >>{seen}; \
+         echo \"$ENDPOINT\" >{observed}; test -S \"$ADDRESS\"; stat -c %a \"$(dirname \"$ADDRESS\")\" >>{observed}; \
          if runuser -u nobody -- ls \"$ADDRESS\" 2>/dev/null; then exit 1; fi",
         clients = ["3.5.30", "3.6.16", "3.7.3"].map(program).join(" "),
-        seen = seen.display()
+        observed = observed.display()
     );
     let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?;
     let other = provisioner_hcl(&program("3.6.16"), &words).replacen(
@@ -212,15 +213,15 @@ fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
     terraform.apply()?;
     let found = run_etcdctl(&lab, "a1", "get --prefix --keys-only /")?;
     ensure!(found.matches("etcdctl").count() == 3, "{found}");
-    let told = std::fs::read_to_string(&seen)?;
+    let told = std::fs::read_to_string(&observed)?;
     let (endpoint, mode) = told.trim().split_once('\n').context("two lines")?;
     let path = endpoint.strip_prefix("unix://").context("a socket's endpoint")?;
     ensure!(
         path.starts_with('/') && path.ends_with("/localhost") && mode == "700",
         "{told}"
     );
-    let folder = std::path::Path::new(path).parent().context("a folder")?;
-    ensure!(!folder.exists(), "{} is still there", folder.display());
+    let dir = std::path::Path::new(path).parent().context("a folder")?;
+    ensure!(!dir.exists(), "{} is still there", dir.display());
     Ok(())
 }
 
@@ -253,11 +254,14 @@ resource "terraform_data" "other" {{
     };
     terraform.write_config_and_init(&(configuration.render() + &user(false)))?;
     let words = "The tunnel is open to every local user";
-    let said = terraform.apply()?;
-    ensure!(said.contains(words) && said.contains("unix_socket = true"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(
+        output.contains(words) && output.contains("unix_socket = true"),
+        "{output}"
+    );
     terraform.write_file("main.tf", &(configuration.render() + &user(true)))?;
-    let said = terraform.apply()?;
-    ensure!(!said.contains(words), "{said}");
+    let output = terraform.apply()?;
+    ensure!(!output.contains(words), "{output}");
     let found = run_etcdctl(&lab, "a1", "get --prefix --keys-only plain/")?;
     ensure!(found.contains("plain/false") && found.contains("plain/true"), "{found}");
     Ok(())
@@ -286,7 +290,7 @@ fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
         terraform.apply()?;
         let issued = || terraform.attributes("etcd_client_certificate.backup");
         let first = issued()?;
-        // It opens the door.
+        // The cluster accepts it.
         for (name, file) in [("certificate_pem", "crt"), ("private_key_pem", "key"), ("ca_pem", "ca")] {
             let text = first[name].as_str().context("no text")?;
             lab.write_file("a1", &format!("/root/client.{file}"), text.as_bytes())?;
@@ -308,7 +312,7 @@ fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
             first["certificate_pem"] != second["certificate_pem"],
             "it was not issued anew"
         );
-        // The keys of the authorities are in the cluster's state alone.
+        // The keys of the CAs are in the cluster's state alone.
         let cluster = second["cluster"].to_string();
         ensure!(!cluster.contains("PRIVATE KEY"), "an authority's key is in its state");
         terraform.destroy()?;

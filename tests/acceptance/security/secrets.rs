@@ -43,14 +43,14 @@ fn no_secret_is_in_plans_logs_process_lists_or_state() -> Result<()> {
                     "cat /proc/[0-9]*/cmdline /proc/[0-9]*/environ 2>/dev/null | tr '\\0' ' '",
                 )?
                 .stdout;
-            // The word that has a listener of the preflight answer.
+            // The secret that makes a preflight listener respond.
             let script = "words=$(cat /proc/[0-9]*/environ 2>/dev/null | tr '\\0' '\\n' | sed -n 's/^PREFLIGHT_NONCE=//p' | sort -u); \
                           for word in $words; do echo \"seen $word\"; grep -lF -- \"$word\" /proc/[0-9]*/cmdline 2>/dev/null; done || true";
             words += &lab.exec(host, script)?.stdout;
         }
     }
-    let said = running.wait()?;
-    ensure!(said.success(), "{}", said.stderr);
+    let output = running.wait()?;
+    ensure!(output.success(), "{}", output.stderr);
     ensure!(words.contains("seen "), "no listener of the preflight was seen");
     ensure!(
         !words.contains("/cmdline"),
@@ -61,7 +61,7 @@ fn no_secret_is_in_plans_logs_process_lists_or_state() -> Result<()> {
     let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     for (where_it_is, text) in [
         ("plan", &plan),
-        ("apply", &said.stdout),
+        ("apply", &output.stdout),
         ("log", &log),
         ("process list", &processes),
         ("state", &state),
@@ -71,7 +71,7 @@ fn no_secret_is_in_plans_logs_process_lists_or_state() -> Result<()> {
     }
     for (where_it_is, text) in [
         ("plan", &plan),
-        ("apply", &said.stdout),
+        ("apply", &output.stdout),
         ("log", &log),
         ("process list", &processes),
     ] {

@@ -14,16 +14,17 @@ const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 const THREE_HOSTS: [&str; 3] = ["a1", "a2", "c1"];
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
-/// Whether `host`'s member answers who shows this certificate out of a folder on that host, to clients and to peers.
-fn accepts_certificates_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {
+/// Whether the member on `host` accepts the certificates in this directory of that host. Returns the result for its
+/// client port and for its peer port.
+fn accepts_certificates_in(lab: &Lab, host: &str, dir: &str) -> Result<(bool, bool)> {
     let script = format!(
-        "cd {folder}; /opt/etcd/{ETCD_VERSION}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
+        "cd {dir}; /opt/etcd/{ETCD_VERSION}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
          --cert=operator.crt --key=operator.key --command-timeout=3s get k >/dev/null 2>&1 && echo client; \
          curl -sk --http1.1 --cert peer-client.crt --key peer-client.key -o /dev/null -w '%{{http_code}}\\n' \
          \"https://$(sed -n 's|^listen-peer-urls: \"https://\\([^\"]*\\)\".*|\\1|p' /etc/etcd/main/etcd.yaml)/members\" || :"
     );
-    let said = lab.exec(host, &script)?.stdout;
-    Ok((said.contains("client"), said.contains("200")))
+    let output = lab.exec(host, &script)?.stdout;
+    Ok((output.contains("client"), output.contains("200")))
 }
 
 #[test]
@@ -71,10 +72,10 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
             .render())
     };
     terraform.write_file("main.tf", &revoking(&FOUR_HOSTS, &serials)?)?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("A certificate that is in use can't be revoked") && said.contains("The member on server b1"),
-        "{said}"
+        output.contains("A certificate that is in use can't be revoked") && output.contains("The member on server b1"),
+        "{output}"
     );
     ensure!(
         accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true),
@@ -86,8 +87,8 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
         "main.tf",
         &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render(),
     )?;
-    let said = terraform.apply()?;
-    let said = said
+    let output = terraform.apply()?;
+    let output = output
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")
@@ -96,7 +97,7 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
         .into_iter()
         .chain(serials.iter().map(String::as_str))
     {
-        ensure!(said.contains(word), "no {word:?} in {said}");
+        ensure!(output.contains(word), "no {word:?} in {output}");
     }
     ensure!(member_list(&lab, "a1")?.len() == 3);
     ensure!(

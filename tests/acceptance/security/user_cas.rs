@@ -1,4 +1,4 @@
-//! Certificate authorities of the user's own, and no TLS at all.
+//! CAs that the user provides, and clusters without TLS.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +17,8 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
 
-/// Makes the authorities `peer` and `client`, a `.crt` and a `.key` each, in the folder.
-pub(crate) fn make_user_cas(folder: &Path) -> Result<()> {
+/// Creates the CAs `peer` and `client` in the directory, each as a `.crt` and a `.key` file.
+pub(crate) fn make_user_cas(dir: &Path) -> Result<()> {
     for name in ["peer", "client"] {
         let made = Command::new("openssl")
             .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
@@ -31,9 +31,9 @@ pub(crate) fn make_user_cas(folder: &Path) -> Result<()> {
             ])
             .args(["-addext", "keyUsage=critical,keyCertSign,cRLSign"])
             .arg("-keyout")
-            .arg(folder.join(format!("{name}.key")))
+            .arg(dir.join(format!("{name}.key")))
             .arg("-out")
-            .arg(folder.join(format!("{name}.crt")))
+            .arg(dir.join(format!("{name}.crt")))
             .output()?;
         ensure!(
             made.status.success(),
@@ -44,25 +44,22 @@ pub(crate) fn make_user_cas(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Forms the cluster, wants its members to hold to the authorities in Terraform's folder, and destroys it.
+/// Bootstraps the cluster, checks that its members use the CAs in Terraform's working directory, and destroys it.
 fn bootstrap_and_check_cas(lab: &Lab, terraform: &Terraform, before: &HostFingerprints) -> Result<()> {
     terraform.apply()?;
     assert_one_cluster(lab, &HOSTS)?;
     terraform.assert_empty_plan()?;
     let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
-    for authority in ["peer", "client"] {
-        let certificate = fs::read_to_string(terraform.work_dir().join(format!("{authority}.crt")))?;
-        let key = fs::read_to_string(terraform.work_dir().join(format!("{authority}.key")))?;
+    for ca in ["peer", "client"] {
+        let certificate = fs::read_to_string(terraform.work_dir().join(format!("{ca}.crt")))?;
+        let key = fs::read_to_string(terraform.work_dir().join(format!("{ca}.key")))?;
         let middle = key.lines().nth(1).context("a key of one line")?;
-        ensure!(
-            !state.contains(middle),
-            "the key of the {authority} authority is in the state"
-        );
+        ensure!(!state.contains(middle), "the key of the {ca} authority is in the state");
         for host in HOSTS {
-            let there = lab.read_file(host, &format!("/etc/etcd/main/pki/{authority}-ca.crt"))?;
+            let there = lab.read_file(host, &format!("/etc/etcd/main/pki/{ca}-ca.crt"))?;
             ensure!(
                 there.trim() == certificate.trim(),
-                "{host} trusts another {authority} authority"
+                "{host} trusts another {ca} authority"
             );
             let found = lab.exec(
                 host,
@@ -103,7 +100,7 @@ fn check_user_cas(test: &str, terraform: &str) -> Result<()> {
             "{\n    peer_ca_certificate = file(\"peer.crt\")\n    client_ca_certificate = file(\"client.crt\")\n  }",
         );
 
-    // No key at all: the members can't be given certificates, and that is said before etcd is touched.
+    // No key at all: the members can't be given certificates, and that is reported before etcd is touched.
     terraform.write_config_and_init(&base.render())?;
     ErrorDiagnostic::assert_on_attribute(
         &terraform.apply_errors()?,
@@ -135,8 +132,8 @@ fn a_cluster_without_tls_warns_and_never_listens_on_all_addresses() -> Result<()
         .with_member("on_destroy", hcl_string("delete_data"))
         .with_cluster("tls", "{ enabled = false }");
     terraform.write_config_and_init(&configuration.render())?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("without TLS"), "no warning in:\n{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("without TLS"), "no warning in:\n{output}");
     assert_one_cluster(&lab, &HOSTS)?;
     for host in HOSTS {
         eventually(&format!("{host} hears from its peer"), || {

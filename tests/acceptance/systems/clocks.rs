@@ -1,4 +1,5 @@
-//! A server's clock is months off. The lab's hosts share this machine's clock, so a host gets a `date` and an etcd that read it wrongly.
+//! A server's clock is months off. The lab's hosts share this machine's clock, so a host gets a `date` and an etcd that
+//! read it wrongly.
 
 use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec, cache_dir};
@@ -95,10 +96,10 @@ fn a_clock_that_is_far_off_is_named_in_joins_plans_and_updates() -> Result<()> {
         .expect_warning(CLOCK_ERROR_CODE, &["c1 is 90 days behind"])?;
     let changed = three.with_member("config", "{ snapshot-count = \"9000\" }");
     terraform.write_file("main.tf", &changed.render())?;
-    let complaints = terraform.apply_errors()?;
-    ErrorDiagnostic::assert_on_attribute(&complaints, C1_MEMBER_ADDRESS, "server", &["c1 is 90 days behind"])?;
+    let errors = terraform.apply_errors()?;
+    ErrorDiagnostic::assert_on_attribute(&errors, C1_MEMBER_ADDRESS, "server", &["c1 is 90 days behind"])?;
     // The others may not restart without it, and say why.
-    let others = complaints.iter().filter(|one| one.address != C1_MEMBER_ADDRESS);
+    let others = errors.iter().filter(|one| one.address != C1_MEMBER_ADDRESS);
     let others: String = others.map(|one| one.text.as_str()).collect();
     assert_contains_all(&others, &["c1 is 90 days behind"])?;
 

@@ -1,4 +1,5 @@
-//! Servers with other releases of Linux than the rest of the tests: newer systemd, OpenSSH and shells, and core utilities that are not GNU's.
+//! Servers with other releases of Linux than the rest of the tests: newer systemd, OpenSSH and shells, and core
+//! utilities that are not GNU's.
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{HostQuirk, LabSpec, System};
@@ -177,7 +178,8 @@ fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
     eventually("sshd drops connections", || Ok(!penalties()?.is_empty()))
 }
 
-/// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges the program.
+/// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges
+/// the program.
 #[test]
 #[ignore = "in a slice: tests/slow distributions"]
 fn etcd_for_arm64_runs_with_the_providers_files() -> Result<()> {

@@ -26,10 +26,10 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
     let programs = hcl_string(&cache_dir().join("etcd").join(ETCD_VERSION).display().to_string());
     let three =
         Configuration::new(&lab, &hosts, ETCD_VERSION)?.with_member("binary", format!("{{ upload = {programs} }}"));
-    let said = terraform.converge(&three.render())?;
+    let output = terraform.converge(&three.render())?;
     ensure!(
-        said.matches("weaker sandbox").count() == 1 && said.contains("Services on server a1"),
-        "{said}"
+        output.matches("weaker sandbox").count() == 1 && output.contains("Services on server a1"),
+        "{output}"
     );
     let omits = |host| {
         terraform
@@ -52,7 +52,7 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
         );
     }
 
-    // The program stays where it is. SSH that is hardened later is no obstacle.
+    // The program stays where it is. SSH that is hardened later does no harm.
     run_on(&lab, "c1", "chmod 755 /usr/local/lib")?;
     terraform.assert_empty_plan()?;
     lab.apply_quirk("c1", HostQuirk::Hardened)?;
@@ -199,10 +199,12 @@ fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> 
     let harden = "printf 'DisableForwarding yes\nMaxSessions 2\n' >/etc/ssh/sshd_config.d/0.conf";
     run_on(&lab, "a1", &format!("{harden}; {restart}"))?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?;
-    let said = planned.stdout + &planned.stderr;
+    let output = planned.stdout + &planned.stderr;
     ensure!(
-        planned.code == 1 && said.matches("a1 could not be reached over SSH").count() == 1 && !said.contains("by hand"),
-        "{said}"
+        planned.code == 1
+            && output.matches("a1 could not be reached over SSH").count() == 1
+            && !output.contains("by hand"),
+        "{output}"
     );
     run_on(&lab, "a1", &format!("rm /etc/ssh/sshd_config.d/0.conf; {restart}"))?;
 

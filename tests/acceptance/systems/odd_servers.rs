@@ -16,10 +16,10 @@ fn single_member_config(lab: &Lab) -> Result<Configuration> {
 }
 
 /// Runs the advised command that has this text.
-fn run_advised_command(lab: &Lab, said: &CommandResult, with: &str) -> Result<()> {
-    let mut lines = said.output.stdout.lines().chain(said.output.stderr.lines());
+fn run_advised_command(lab: &Lab, output: &CommandResult, with: &str) -> Result<()> {
+    let mut lines = output.output.stdout.lines().chain(output.output.stderr.lines());
     let command = lines.find(|line| line.starts_with("  ") && line.contains(with));
-    run_on(lab, "a1", command.with_context(|| format!("no {with} in {said}"))?).map(drop)
+    run_on(lab, "a1", command.with_context(|| format!("no {with} in {output}"))?).map(drop)
 }
 
 #[test]
@@ -55,10 +55,10 @@ fn a_missing_tar_is_a_warning_and_may_come_with_the_apply() -> Result<()> {
     let archive = FileServer::start(&lab, "a1", TESTED_ETCD_VERSION)?;
     run_on(&lab, "a1", "mv /usr/bin/tar /root/")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = single_member_config(&lab)?.with_member("binary", archive.binary_argument()?);
-    terraform.write_config_and_init(&wanted.clone().only_servers().render())?;
+    let desired = single_member_config(&lab)?.with_member("binary", archive.binary_argument()?);
+    terraform.write_config_and_init(&desired.clone().only_servers().render())?;
     terraform.apply()?;
-    terraform.write_file("main.tf", &wanted.render())?;
+    terraform.write_file("main.tf", &desired.render())?;
     terraform
         .run_with_codes("plan", &["-out=saved"])?
         .expect_warning("download-tools-missing", &["tar", "binary.upload"])?;

@@ -1,5 +1,5 @@
-//! The founding test on machines of the user's own, such as those of Vagrant, Lima or Multipass. It needs no lab, and no root on this machine.
-//! `tests/README.md` lists its variables.
+//! The bootstrap test on machines of the user's own, such as those of Vagrant, Lima or Multipass. It needs no lab, and
+//! no root on this machine. `tests/README.md` lists its variables.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::harness::terraform::{PROVIDER_BINARY, cli_binary};
 
-/// No cluster that a user has is likely to have this name.
+/// The name of the test's cluster, which no cluster of the user is likely to have.
 const CLUSTER_NAME: &str = "founding-test";
 
 struct Machine {
@@ -33,10 +33,10 @@ impl Machine {
         })
     }
 
-    fn etcdctl(&self, folder: &Path, arguments: &str) -> Result<String> {
+    fn etcdctl(&self, dir: &Path, arguments: &str) -> Result<String> {
         let mut ssh = Command::new("ssh");
         ssh.args(["-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=accept-new", "-o"]);
-        ssh.arg(format!("UserKnownHostsFile={}", folder.join("known_hosts").display()));
+        ssh.arg(format!("UserKnownHostsFile={}", dir.join("known_hosts").display()));
         for (option, name) in [("-l", "ACCEPTANCE_SSH_USER"), ("-i", "ACCEPTANCE_SSH_KEY")] {
             ssh.args(env_var(name).iter().flat_map(|value| [option, value]));
         }
@@ -63,7 +63,7 @@ fn run(command: &mut Command) -> Result<String> {
     Ok(stdout.trim().to_owned())
 }
 
-fn configuration(machines: &[Machine], folder: &Path) -> Value {
+fn configuration(machines: &[Machine], dir: &Path) -> Value {
     let servers: serde_json::Map<String, Value> = machines
         .iter()
         .zip(1..)
@@ -77,7 +77,7 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
         "provider": { "etcd": { "ssh": {
             "user": env_var("ACCEPTANCE_SSH_USER"),
             "private_key_file": env_var("ACCEPTANCE_SSH_KEY"),
-            "known_hosts_file": folder.join("known_hosts"),
+            "known_hosts_file": dir.join("known_hosts"),
             "host_key_checking": "accept_new",
             "connect_timeout": "120s",
         } } },
@@ -95,7 +95,7 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
                 "cluster": "${etcd_cluster.this}",
                 "server": "${each.key}",
                 "version": "3.6.16",
-                "binary": env_var("ACCEPTANCE_ETCD").map(|folder| json!({ "upload": folder })),
+                "binary": env_var("ACCEPTANCE_ETCD").map(|dir| json!({ "upload": dir })),
                 "on_destroy": "delete_data",
                 // An emulated machine needs minutes to take and check the programs.
                 "timeouts": { "create": "20m", "delete": "10m" },
@@ -104,14 +104,14 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
     })
 }
 
-/// What is written through one member is read through each.
-fn assert_one_cluster(machines: &[Machine], folder: &Path) -> Result<()> {
+/// Checks that a write through each member can be read through every member.
+fn assert_one_cluster(machines: &[Machine], dir: &Path) -> Result<()> {
     for (number, machine) in machines.iter().enumerate() {
-        machine.etcdctl(folder, &format!("put written/{number} yes"))?;
+        machine.etcdctl(dir, &format!("put written/{number} yes"))?;
     }
     for machine in machines {
-        let keys = machine.etcdctl(folder, "get --prefix --print-value-only written/")?;
-        let members = machine.etcdctl(folder, "member list")?;
+        let keys = machine.etcdctl(dir, "get --prefix --print-value-only written/")?;
+        let members = machine.etcdctl(dir, "member list")?;
         let counts = [keys.lines().count(), members.lines().count()];
         ensure!(counts == [machines.len(); 2], "{}:\n{keys}\n{members}", machine.private);
     }
@@ -127,30 +127,27 @@ fn a_cluster_is_bootstrapped_and_destroyed() -> Result<()> {
         .map(Machine::parse)
         .collect::<Result<Vec<_>>>()?;
     ensure!(!machines.is_empty(), "set ACCEPTANCE_MACHINES to a list of addresses");
-    // It stays after a failure, since its state is the way to clear the machines.
-    let folder = tempfile::Builder::new().prefix("own-machines-").tempdir()?.keep();
+    // It stays after a failure, since its state is the way to clean up the machines.
+    let dir = tempfile::Builder::new().prefix("own-machines-").tempdir()?.keep();
     let built = json!(Path::new(PROVIDER_BINARY).parent());
     let settings = format!(
         "disable_checkpoint = true\nprovider_installation {{\n  dev_overrides {{ \"crossnet/etcd\" = {built} }}\n}}\n"
     );
-    fs::write(folder.join("terraformrc"), settings)?;
-    fs::write(folder.join("known_hosts"), "")?;
-    fs::write(
-        folder.join("main.tf.json"),
-        configuration(&machines, &folder).to_string(),
-    )?;
+    fs::write(dir.join("terraformrc"), settings)?;
+    fs::write(dir.join("known_hosts"), "")?;
+    fs::write(dir.join("main.tf.json"), configuration(&machines, &dir).to_string())?;
     let terraform = |arguments: &[&str]| {
         let mut command = Command::new(cli_binary("1.15")?);
-        command.current_dir(&folder).env("TF_CLI_CONFIG_FILE", "terraformrc");
+        command.current_dir(&dir).env("TF_CLI_CONFIG_FILE", "terraformrc");
         run(command.args(arguments).args(["-input=false", "-no-color"]))
     };
     let tried = terraform(&["apply", "-auto-approve"])
-        .and_then(|_| assert_one_cluster(&machines, &folder))
+        .and_then(|_| assert_one_cluster(&machines, &dir))
         .and_then(|()| terraform(&["plan", "-detailed-exitcode"]))
         .and_then(|_| terraform(&["destroy", "-auto-approve"]));
     tried.with_context(|| {
-        let folder = folder.display();
-        format!("to clear the machines, run in {folder}: TF_CLI_CONFIG_FILE=terraformrc terraform destroy")
+        let dir = dir.display();
+        format!("to clear the machines, run in {dir}: TF_CLI_CONFIG_FILE=terraformrc terraform destroy")
     })?;
-    Ok(fs::remove_dir_all(folder)?)
+    Ok(fs::remove_dir_all(dir)?)
 }

@@ -1,4 +1,5 @@
-//! Machines that are slow: each step may take what `timeouts` allows. A program of the host is held back to make one step slow.
+//! Machines that are slow: each step may take what `timeouts` allows. A program of the host is held back to make one
+//! step slow.
 
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const LONG_TIMEOUTS_HCL: &str = "{ create = \"20m\" }";
-/// Longer than any limit that a step has by itself, in seconds.
+/// A delay in seconds that is longer than any step's own time limit.
 const SLOW_STEP_SECONDS: u32 = 125;
 
-/// The first run of the program whose arguments have this text ends so many seconds late. It leaves the file `/run/held-back`.
+/// Wraps `program` on the host, so that its first run with `text` in its arguments ends `seconds` late. That run
+/// creates `/run/held-back`.
 pub(crate) fn delay_program_once(lab: &Lab, host: &str, program: &str, text: &str, seconds: u32) -> Result<()> {
     let real = run_on(lab, host, &format!("command -v {program}"))?;
     let script = format!(
@@ -31,7 +33,7 @@ fn listens_on_peer_port(lab: &Lab, host: &str) -> Result<bool> {
     Ok(!run_on(lab, host, "ss -Hltn 'sport = :2380'")?.is_empty())
 }
 
-/// a1 has OpenRC, whose listener is started in another way.
+/// A lab in which a1 has OpenRC, where the preflight listener is started in another way.
 fn lab_with_openrc_host(name: &str) -> Result<Lab> {
     let builder = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS);
     builder.with_system("a1", System::OpenRc).start()
@@ -61,10 +63,10 @@ fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("timeouts", "{ create = \"150s\" }");
     terraform.write_config_and_init(&three.render())?;
-    let complaints = terraform.apply_errors()?;
+    let errors = terraform.apply_errors()?;
     ensure!(
-        matches!(&complaints[..], [one] if one.address == "etcd_member.this[\"c1\"]" && one.text.contains("`timeouts`")),
-        "{complaints:#?}"
+        matches!(&errors[..], [one] if one.address == "etcd_member.this[\"c1\"]" && one.text.contains("`timeouts`")),
+        "{errors:#?}"
     );
     for host in ["a1", "b1"] {
         let member = terraform.attributes(&format!("etcd_member.this[\"{host}\"]"))?;
@@ -99,9 +101,9 @@ fn a_killed_apply_leaves_no_listener() -> Result<()> {
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("timeouts", LONG_TIMEOUTS_HCL);
     terraform.write_config_and_init(&three.render())?;
     let mut apply = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
-    let all_are = |wanted: bool| {
+    let all_are = |desired: bool| {
         let each = THREE_HOSTS.iter().map(|host| listens_on_peer_port(&lab, host));
-        Ok(each.collect::<Result<Vec<bool>>>()? == [wanted; 3])
+        Ok(each.collect::<Result<Vec<bool>>>()? == [desired; 3])
     };
     wait_until("all listen", Duration::from_secs(120), || all_are(true))?;
     // Beyond the life of a listener that is not renewed.

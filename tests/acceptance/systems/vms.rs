@@ -1,4 +1,5 @@
-//! Hosts that are virtual machines, with a kernel and a disk of their own. They run by name, since emulated ones take minutes to boot.
+//! Hosts that are virtual machines, with a kernel and a disk of their own. They run by name, since emulated ones take
+//! minutes to boot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::lab_prefix;
 const ETCD_VERSION: &str = "3.6.16";
 const CLUSTER_RETURN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// These machines have no etcd, and an emulated one is slow.
+/// A cluster configuration for virtual machines. It uploads etcd, which they lack, and has long timeouts, since an
+/// emulated machine is slow.
 fn vm_cluster_config(lab: &Lab) -> Result<Configuration> {
     let programs = hcl_string(&cache_dir().join("etcd").join(ETCD_VERSION).display().to_string());
     Ok(Configuration::new(lab, &lab.hosts(), ETCD_VERSION)?
@@ -75,7 +77,7 @@ fn three_in_two_networks_roll_and_outlast_a_power_cut() -> Result<()> {
     assert_no_leftovers(&lab)
 }
 
-/// Each denial so far, without the fields that differ from one time to the next.
+/// The SELinux denials on a1 so far, without the fields that differ from one time to the next.
 fn selinux_denials(lab: &Lab) -> Result<BTreeSet<String>> {
     let log = run_on(lab, "a1", "grep 'avc: *denied' /var/log/audit/audit.log || true")?;
     let steady = |line: &str| {
@@ -91,7 +93,8 @@ fn selinux_denials(lab: &Lab) -> Result<BTreeSet<String>> {
     Ok(log.lines().map(steady).collect())
 }
 
-/// The machine runs each of our services: a member, the watcher of the hosts file, snapshots, and the sshd for a home's link.
+/// The machine runs each of our services: a member, the watcher of the hosts file, snapshots, and the sshd for an
+/// outbound-only server's link.
 #[test]
 #[ignore = "by name: tests/slow vms"]
 fn selinux_denies_our_services_nothing() -> Result<()> {
@@ -125,7 +128,8 @@ fn selinux_denies_our_services_nothing() -> Result<()> {
     terraform.assert_empty_plan()?;
     terraform.destroy()?;
 
-    // The sshd of links runs with NoNewPrivileges, so it stays in the domain of its starter. That denial also shows that the log has them.
+    // The sshd of links runs with NoNewPrivileges, so it stays in the domain of its starter. That denial also shows
+    // that the log has them.
     let (known, other): (Vec<String>, Vec<String>) = (&selinux_denials(&lab)? - &without_us)
         .into_iter()
         .partition(|denial| denial.starts_with("nnp_transition") && denial.contains(":sshd_t:"));

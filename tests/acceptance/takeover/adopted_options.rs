@@ -9,7 +9,8 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 
-/// The member's name and addresses, and the protections that the guide says the provider turns on.
+/// The options that an adoption may change: the member's name and addresses, and the protections that the provider
+/// turns on according to the guide.
 const OPTIONS_EXPECTED_TO_CHANGE: [&str; 8] = [
     "ts",
     "name",

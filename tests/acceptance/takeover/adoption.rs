@@ -16,7 +16,7 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
-/// The servers by name, as an import wants to have them, in HCL.
+/// The servers as an HCL map by name, in the form that an import takes.
 pub(crate) fn servers_for_import(lab: &Lab, hosts: &[&str]) -> Result<String> {
     let mut text = String::from("{\n");
     for host in hosts {
@@ -30,7 +30,8 @@ pub(crate) fn servers_for_import(lab: &Lab, hosts: &[&str]) -> Result<String> {
     Ok(text + "}")
 }
 
-/// Import blocks for everything, by what `of` says of a block: its type, its name, and the place in HCL.
+/// Import blocks for all servers, members and the cluster. `of` returns a block's `id` or `identity` line from its kind
+/// and host.
 pub(crate) fn import_blocks(lab: &Lab, member: &str, of: fn(&str, &str) -> String) -> Result<String> {
     let mut text = format!("locals {{\n  servers = {}\n}}\n", servers_for_import(lab, &HOSTS)?);
     for host in HOSTS {
@@ -65,11 +66,11 @@ fn import_by_identity(kind: &str, host: &str) -> String {
     }
 }
 
-/// The private keys of the authorities, as the state has them, in the form that the provider takes.
+/// The private keys of the CAs in the state, as the HCL value of the provider's `certificate_authorities`.
 fn ca_keys_hcl(terraform: &Terraform) -> Result<String> {
-    let authorities = terraform.attributes("etcd_cluster.main")?["certificate_authorities"].take();
+    let cas = terraform.attributes("etcd_cluster.main")?["certificate_authorities"].take();
     let key = |kind: &str| {
-        let key: &Value = &authorities[kind]["private_key"];
+        let key: &Value = &cas[kind]["private_key"];
         Ok::<_, anyhow::Error>(hcl_string(key.as_str().with_context(|| format!("no key for {kind}s"))?))
     };
     Ok(format!(
@@ -150,7 +151,7 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
     Ok(())
 }
 
-/// The keys were only in the lost state. The provider must not silently make new authorities.
+/// The keys were only in the lost state. The provider must not silently make new CAs.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
@@ -178,10 +179,10 @@ fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
 
     // A change that needs a new certificate fails until the keys are given.
     lab.exec("a1", "rm /etc/etcd/main/pki/server.crt")?.ok()?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("the private key of the CA for clients is missing"),
-        "{said}"
+        output.contains("the private key of the CA for clients is missing"),
+        "{output}"
     );
     let with_keys = configuration.with_provider("certificate_authorities", keys);
     terraform.write_file("main.tf", &with_keys.render())?;
@@ -193,10 +194,10 @@ fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
     terraform.delete_state()?;
     let stranger = imports.replace("\"main\"", "\"other\"");
     terraform.write_file("main.tf", &(with_keys.render() + &stranger))?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("this provider created no cluster \"other\" there"),
-        "{said}"
+        output.contains("this provider created no cluster \"other\" there"),
+        "{output}"
     );
     Ok(())
 }

@@ -37,7 +37,8 @@ impl<'a> ClusterToAdopt<'a> {
         })
     }
 
-    /// a1 and b1 have the address 10.0.0.11, and c1 does not.
+    /// Writes the configuration and its imports, with etcd's metrics at the address `metrics`. a1 and b1 have the
+    /// address 10.0.0.11, and c1 does not, so its etcd can't start with that one.
     fn configure_with_metrics_at(&self, metrics: &str) -> Result<()> {
         let config = format!("{{ listen-metrics-urls = \"http://{metrics}:2381\" }}");
         let text = self.configuration.clone().with_member("config", config).render();
@@ -73,7 +74,7 @@ impl<'a> ClusterToAdopt<'a> {
         self.wait_until_c1_serves()
     }
 
-    /// Cuts an apply off by a kill and a power cut, while it is held before this call of systemctl.
+    /// Pauses an apply before this `call` of systemctl, and then interrupts it with a kill and a power cut.
     fn interrupt_before_systemctl(&self, call: &str) -> Result<()> {
         let hold = format!(
             "#!/bin/sh\ncase \"$*\" in *'{call}') touch /run/held; sleep 600 ;; esac\nexec /usr/bin/systemctl.real \"$@\"\n"
@@ -208,14 +209,15 @@ fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
     let removes = "[Service]\nExecStartPre=+/bin/rm -f /etc/systemd/system/kv-store.service\n";
     lab.write_file("c1", drop_in, removes.as_bytes())?;
     old.configure_with_metrics_at("10.0.0.11")?;
-    let said = old.terraform.apply_expecting_failure()?;
+    let output = old.terraform.apply_expecting_failure()?;
     run_on(&lab, "c1", "test -f /etc/systemd/system/etcd-main.service")?;
     ensure!(
-        said.split_whitespace()
+        output
+            .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ")
             .contains("kv-store.service is gone"),
-        "{said}"
+        "{output}"
     );
     old.adopt_and_check()
 }

@@ -1,4 +1,5 @@
-//! A cluster that an earlier release has adopted. `tests/protocol/states/adopted` has its state and the files of its servers, also the old unit.
+//! A cluster that an earlier release has adopted. `tests/protocol/states/adopted` has its state and the files of its
+//! servers, also the old unit.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,8 @@ fn an_older_provider_adopts_the_kept_cluster() -> Result<()> {
     save_state_fixture(&terraform, &kept)
 }
 
-/// The kept files have no data. So the old unit founds the cluster once more, under the same IDs, and the kept unit takes its data.
+/// Rebuilds the adopted cluster from the fixture, and returns its member IDs. The files have no data, so the old unit
+/// bootstraps the cluster once more, under the same IDs, and the fixture's unit takes over its data.
 fn start_from_fixture(lab: &Lab, kept: &Path) -> Result<BTreeSet<u64>> {
     for host in HOSTS {
         restore_server_files(lab, host, &kept.join("servers").join(host), Path::new("/"))?;
@@ -80,14 +82,15 @@ fn start_from_fixture(lab: &Lab, kept: &Path) -> Result<BTreeSet<u64>> {
     Ok(ids)
 }
 
-/// `/etc/plain-client` tells the writer that the cluster may have no TLS.
+/// A script that starts the cluster under its old unit. It creates `/etc/plain-client`, which signals to the writer
+/// that the cluster may have no TLS.
 const START_OLD_UNIT_SCRIPT: &str = "set -eu
     chmod 600 /etc/ssh/ssh_host_ed25519_key; systemctl restart ssh
     useradd --system --home-dir /var/lib/etcd --shell /bin/false etcd
     install -d -m 700 -o etcd -g etcd /var/lib/etcd /var/lib/etcd/default; mkdir /etc/plain-client
     systemctl daemon-reload; systemctl start --no-block etcd";
 
-/// What the adoption did beside writing files.
+/// A script with the steps of the original adoption other than writing files.
 const HAND_OVER_SCRIPT: &str = "set -eu
     systemctl stop etcd
     useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin etcd-main
@@ -111,8 +114,8 @@ fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
 
     let writer = Writer::start(&lab, &HOSTS)?;
     let before = member_start_times(&lab, &HOSTS)?;
-    let said = terraform.run_with_codes("apply", &[])?;
-    let said = said.expect_warning(
+    let output = terraform.run_with_codes("apply", &[])?;
+    let output = output.expect_warning(
         "data-of-other-installation",
         &[ADOPTION_DROP_IN, "no restart", "delete the old service's unit file"],
     )?;
@@ -123,7 +126,7 @@ fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
     }
     ensure!(
         member_start_times(&lab, &HOSTS)? == before,
-        "a member was restarted: {said}"
+        "a member was restarted: {output}"
     );
 
     terraform.converge(&text.replace("\"20000\"", "\"30000\""))?;

@@ -16,23 +16,23 @@ const CLIENT_CERTIFICATE_HCL: &str =
     "resource \"etcd_client_certificate\" \"app\" {\n  cluster = etcd_cluster.main\n}\n";
 
 fn import_without_ca_keys<'a>(lab: &'a Lab, configuration: &Configuration) -> Result<AdviceFollower<'a>> {
-    let night = AdviceFollower::with_cluster(lab, configuration)?;
-    let terraform = &night.terraform;
+    let user = AdviceFollower::with_cluster(lab, configuration)?;
+    let terraform = &user.terraform;
     terraform.delete_state()?;
     terraform.write_file("import.tf", &import_blocks(lab, "etcd_member.this", import_by_id)?)?;
     terraform
         .run_with_codes("apply", &[])?
         .expect_warning("authority-keys-unknown", ROTATION_ADVICE)?;
     terraform.write_file("import.tf", "")?;
-    Ok(night)
+    Ok(user)
 }
 
 /// Gives a client on a1 the files of the `etcd_client_certificate`.
-fn install_client_certificate(night: &AdviceFollower<'_>) -> Result<()> {
-    let issued = night.terraform.attributes("etcd_client_certificate.app")?;
+fn install_client_certificate(user: &AdviceFollower<'_>) -> Result<()> {
+    let issued = user.terraform.attributes("etcd_client_certificate.app")?;
     for name in ["ca_pem", "certificate_pem", "private_key_pem"] {
         let pem = issued[name].as_str().context(name)?;
-        night.lab.write_file("a1", &format!("/root/{name}"), pem.as_bytes())?;
+        user.lab.write_file("a1", &format!("/root/{name}"), pem.as_bytes())?;
     }
     Ok(())
 }
@@ -49,8 +49,8 @@ fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     let configuration = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
-    let night = import_without_ca_keys(&lab, &configuration)?;
-    let terraform = &night.terraform;
+    let user = import_without_ca_keys(&lab, &configuration)?;
+    let terraform = &user.terraform;
     let member = "etcd_member.this[\"b1\"]";
 
     terraform
@@ -80,11 +80,11 @@ fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
     terraform.apply()?;
 
     terraform.write_file("client.tf", CLIENT_CERTIFICATE_HCL)?;
-    night.assert_refused(&configuration, ROTATION_ADVICE)?;
+    user.assert_refused(&configuration, ROTATION_ADVICE)?;
     let rotated = configuration.with_cluster("tls", "{ ca_rotation = \"2\" }");
     terraform.write_file("main.tf", &rotated.render())?;
     terraform.apply().context("step 1")?;
-    install_client_certificate(&night)?;
+    install_client_certificate(&user)?;
     assert_client_connects(&lab).context("after step 1")?;
     for step in [2, 3] {
         terraform.apply().with_context(|| format!("step {step}"))?;
@@ -93,7 +93,7 @@ fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
     terraform
         .run_with_codes("apply", &[REPLACE_B1_OPTION])?
         .expect_success()?;
-    night.assert_cluster_intact(&THREE_HOSTS)
+    user.assert_cluster_intact(&THREE_HOSTS)
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
     // Without this lifetime the certificates are due for a renewal, which must not stop the first step.
     let short_lived =
         config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_cluster("tls", "{ certificate_lifetime = \"30d\" }");
-    let night = import_without_ca_keys(&lab, &short_lived)?;
-    let terraform = &night.terraform;
+    let user = import_without_ca_keys(&lab, &short_lived)?;
+    let terraform = &user.terraform;
     let rotated = |hosts: &[&str]| {
         anyhow::Ok(config_with_short_timeouts(&lab, hosts)?.with_cluster("tls", "{ ca_rotation = \"2\" }"))
     };
@@ -119,12 +119,12 @@ fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
     terraform
         .run_with_codes("plan", &[])?
         .expect_refusal("authority-keys-missing", ROTATION_ADVICE)?;
-    let (said, _) = night.assert_refused(&rotated(&THREE_HOSTS[..2])?, &["server-removal-member-listed"])?;
-    run_on(&lab, "a1", advised_command(&said, "$(dirname")?)?;
+    let (output, _) = user.assert_refused(&rotated(&THREE_HOSTS[..2])?, &["server-removal-member-listed"])?;
+    run_on(&lab, "a1", advised_command(&output, "$(dirname")?)?;
     for time in 1..=3 {
         terraform.apply().with_context(|| format!("apply {time}"))?;
     }
-    night.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
+    user.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }
 
 #[test]
@@ -133,23 +133,22 @@ fn a_server_that_lost_a_certificate_comes_back_after_the_rotation() -> Result<()
     let lab = LabSpec::standard(&lab_prefix("lost-leaf"))
         .only_hosts(&THREE_HOSTS)
         .start()?;
-    let night = import_without_ca_keys(&lab, &config_with_short_timeouts(&lab, &THREE_HOSTS)?)?;
+    let user = import_without_ca_keys(&lab, &config_with_short_timeouts(&lab, &THREE_HOSTS)?)?;
     run_on(&lab, "c1", "rm /etc/etcd/main/pki/*")?;
-    night.assert_refused(&config_with_short_timeouts(&lab, &THREE_HOSTS)?, ROTATION_ADVICE)?;
+    user.assert_refused(&config_with_short_timeouts(&lab, &THREE_HOSTS)?, ROTATION_ADVICE)?;
 
-    night.terraform.write_file(
+    user.terraform.write_file(
         "main.tf",
         &config_with_short_timeouts(&lab, &THREE_HOSTS[..2])?.render(),
     )?;
-    night.terraform.apply().context("without c1")?;
+    user.terraform.apply().context("without c1")?;
     let rotated = |hosts: &[&str]| {
         anyhow::Ok(config_with_short_timeouts(&lab, hosts)?.with_cluster("tls", "{ ca_rotation = \"2\" }"))
     };
-    night
-        .terraform
+    user.terraform
         .write_file("main.tf", &rotated(&THREE_HOSTS[..2])?.render())?;
     for step in 1..=3 {
-        night.terraform.apply().with_context(|| format!("step {step}"))?;
+        user.terraform.apply().with_context(|| format!("step {step}"))?;
     }
-    night.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
+    user.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }

@@ -1,5 +1,5 @@
-//! A cluster that was made without Terraform: etcd under a service of its own, with addresses as peer URLs. It is imported, adopted one member at
-//! a time while a client writes, and a cluster like any other afterwards.
+//! A cluster that was made without Terraform: etcd under a service of its own, with addresses as peer URLs. It is
+//! imported, adopted one member at a time while a client writes, and a cluster like any other afterwards.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -22,16 +22,16 @@ use crate::lab_prefix;
 use crate::scripts::flows::{ADOPT, Recording};
 use crate::security::user_cas::make_user_cas;
 
-/// Where the members are.
+/// The hosts of the members.
 pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-/// How a cluster was set up.
+/// How a cluster was set up without Terraform.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PlainSetup {
-    /// As Debian's package does, but for where its program lies: options in the environment, no TLS.
+    /// The setup of Debian's package, except for the path of the binary: options in the environment, and no TLS.
     Debian,
     /// A hand-written unit and configuration file, TLS, and the data right in `/var/lib/etcd`.
     HandWrittenTls,
-    /// The same with one authority for peers and clients.
+    /// Like [`Self::HandWrittenTls`], with one CA for peers and clients.
     HandWrittenSingleCa,
 }
 
@@ -50,7 +50,7 @@ impl PlainSetup {
         }
     }
 
-    /// Its unit but for the program, and the place of its options.
+    /// The template of the setup's systemd unit, and the path of its options file.
     fn unit_and_options_path(self) -> (&'static str, &'static str) {
         match self {
             Self::Debian => (
@@ -88,15 +88,15 @@ impl PlainSetup {
     }
 }
 
-/// Where the member on a host is reached by all others.
+/// The host's public address, at which all other members reach its member.
 fn public_address(lab: &Lab, host: &str) -> Result<String> {
     Ok(lab.public_address(host)?.context("no public address")?.to_string())
 }
 
-/// A certificate for the host's addresses, and for both directions, from the authority `peer` or `client` in the folder. In PEM, with its
-/// key.
-fn issue_certificate(lab: &Lab, host: &str, folder: &Path, authority: &str) -> Result<(String, String)> {
-    let (certificate, key) = (folder.join("issued.crt"), folder.join("issued.key"));
+/// Issues a client and server certificate for the host's addresses, from the CA `peer` or `client` in the directory.
+/// Returns the certificate and its key in PEM.
+fn issue_certificate(lab: &Lab, host: &str, dir: &Path, ca: &str) -> Result<(String, String)> {
+    let (certificate, key) = (dir.join("issued.crt"), dir.join("issued.key"));
     let addresses = format!(
         "subjectAltName=IP:{},IP:{},IP:127.0.0.1,DNS:{host}.old.example",
         public_address(lab, host)?,
@@ -122,9 +122,9 @@ fn issue_certificate(lab: &Lab, host: &str, folder: &Path, authority: &str) -> R
             "basicConstraints=critical,CA:FALSE",
         ])
         .arg("-CA")
-        .arg(folder.join(format!("{authority}.crt")))
+        .arg(dir.join(format!("{ca}.crt")))
         .arg("-CAkey")
-        .arg(folder.join(format!("{authority}.key")))
+        .arg(dir.join(format!("{ca}.key")))
         .arg("-out")
         .arg(&certificate)
         .arg("-keyout")
@@ -138,21 +138,18 @@ fn issue_certificate(lab: &Lab, host: &str, folder: &Path, authority: &str) -> R
     Ok((fs::read_to_string(certificate)?, fs::read_to_string(key)?))
 }
 
-/// A cluster of members named `n-<host>` on these hosts, with the addresses that all of them are reached by. The authorities lie in
-/// `folder`.
+/// Starts a cluster without Terraform on these hosts, with members named `n-<host>` at their public addresses. The
+/// directory must contain the CAs.
 pub(crate) fn create_plain_cluster(
     lab: &Lab,
     hosts: &[&str],
     version: &str,
     kind: PlainSetup,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<()> {
     if kind == PlainSetup::HandWrittenSingleCa {
         for ending in ["crt", "key"] {
-            fs::copy(
-                folder.join(format!("peer.{ending}")),
-                folder.join(format!("client.{ending}")),
-            )?;
+            fs::copy(dir.join(format!("peer.{ending}")), dir.join(format!("client.{ending}")))?;
         }
     }
     let initial: Result<Vec<String>> = hosts
@@ -179,12 +176,12 @@ pub(crate) fn create_plain_cluster(
             ),
         ];
         if kind != PlainSetup::Debian {
-            for authority in ["peer", "client"] {
-                let (certificate, key) = issue_certificate(lab, host, folder, authority)?;
-                let trusted = fs::read_to_string(folder.join(format!("{authority}.crt")))?;
-                files.push((format!("/etc/kv-pki/{authority}.crt"), certificate));
-                files.push((format!("/etc/kv-pki/{authority}.key"), key));
-                files.push((format!("/etc/kv-pki/{authority}-ca.crt"), trusted));
+            for ca in ["peer", "client"] {
+                let (certificate, key) = issue_certificate(lab, host, dir, ca)?;
+                let trusted = fs::read_to_string(dir.join(format!("{ca}.crt")))?;
+                files.push((format!("/etc/kv-pki/{ca}.crt"), certificate));
+                files.push((format!("/etc/kv-pki/{ca}.key"), key));
+                files.push((format!("/etc/kv-pki/{ca}-ca.crt"), trusted));
             }
         }
         let mut script = "useradd --system --home-dir /var/lib/etcd --shell /bin/false etcd\n\
@@ -241,7 +238,8 @@ pub(crate) fn import_blocks(lab: &Lab, hosts: &[&str], kind: PlainSetup, by_id: 
     Ok(text)
 }
 
-/// All members vote, under their old IDs, and by their names as peer URLs; and nothing runs under the old service or would at a boot.
+/// Checks that all members vote under their old IDs, with host names in their peer URLs, and that the old service is
+/// stopped and disabled.
 pub(crate) fn assert_adopted(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kind: PlainSetup) -> Result<()> {
     let listed = member_list(lab, hosts[0])?;
     ensure!(
@@ -266,7 +264,7 @@ pub(crate) fn assert_adopted(lab: &Lab, hosts: &[&str], ids: &BTreeSet<u64>, kin
     Ok(())
 }
 
-/// The configuration that takes such a cluster over; the authorities lie in Terraform's folder.
+/// The configuration that adopts a plain cluster with this setup. It reads the CAs from Terraform's working directory.
 pub(crate) fn adoption_config(lab: &Lab, hosts: &[&str], version: &str, kind: PlainSetup) -> Result<Configuration> {
     let configuration =
         Configuration::new(lab, hosts, version)?.with_member("config", "{ \"snapshot-count\" = \"20000\" }");
@@ -360,7 +358,7 @@ fn check_adoption(name: &str, version: &str, kind: PlainSetup, by_id: bool, exte
     }
     let text = adoption_config(&lab, &HOSTS, version, kind)?.render();
     terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, kind, by_id)?))?;
-    // The import and the plan look, and nothing else; and the plan says what is to come.
+    // The import and the plan only observe; and the plan announces the changes.
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let scheme = kind.scheme();
     for says in [

@@ -17,7 +17,7 @@ use crate::takeover::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted,
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 
-/// All that isn't the members' own.
+/// The hosts' fingerprints without the members' data directories.
 fn fingerprints_without_data(lab: &Lab) -> Result<HostFingerprints> {
     Ok(HostFingerprints::take(lab)?.without_lines(|line| line.contains("/var/lib/etcd/")))
 }
@@ -26,12 +26,12 @@ fn file_exists(lab: &Lab, host: &str, file: &str) -> Result<bool> {
     Ok(lab.exec(host, &format!("test -e {file}"))?.success())
 }
 
-/// An import with these blocks is refused in these words, and changes nothing.
+/// Applies `text` as `main.tf`, and checks that the apply fails with all of `words`.
 fn assert_import_refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
     terraform.write_file("main.tf", text)?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     for word in words {
-        ensure!(said.contains(word), "not said: {word}\n{said}");
+        ensure!(output.contains(word), "not said: {word}\n{output}");
     }
     Ok(())
 }
@@ -124,7 +124,7 @@ fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
     let id = added.split_whitespace().nth(1).context("no ID")?;
     run_etcdctl(&lab, "a1", &format!("member remove {id}"))?;
 
-    // A process can name any folder. etcd exits if it can't enter its own when it purges old files.
+    // A process can name any directory. etcd exits if it can't enter its own when it purges old files.
     lab.exec("c1", "chmod g+rwx /var/lib/etcd/*/member")?.ok()?;
     let owned_by = |user: &str| lab.exec("c1", &format!("chown {user} /var/lib/etcd/*/member"))?.ok();
     owned_by("nobody")?;
@@ -154,10 +154,10 @@ fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
             .run(&["import", "-input=false", "-no-color", &address, &id])?
             .ok()?;
     }
-    let said = terraform.run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
+    let output = terraform.run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
     ensure!(
-        !said.success() && said.stderr.contains("was not adopted yet"),
-        "{said:?}"
+        !output.success() && output.stderr.contains("was not adopted yet"),
+        "{output:?}"
     );
     before
         .assert_unchanged_except(&lab, is_purged)
@@ -178,7 +178,7 @@ fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
     assert_import_refused(&terraform, &two_members.render(), &["Member c1 was not adopted yet"])?;
     ensure!(member_list(&lab, "a1")?.len() == 3, "its member was removed");
     for host in HOSTS {
-        // The cluster's names are written before its members are asked.
+        // The cluster's names are written before its members are queried.
         let found = lab.exec(host, "ls -A /etc/etcd/main 2>/dev/null")?.stdout;
         ensure!(
             ["", "hosts"].contains(&found.trim()),
@@ -251,10 +251,10 @@ fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     terraform.write_file("main.tf", &configured)?;
     let plan = terraform.run(&["plan", "-no-color"])?.ok()?;
     ensure!(!plan.contains("Code: no-quorum"), "{plan}");
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     lab.exec(
         "c1",
-        crate::messages::advice::text_between(&said, "If not, run `", "`")?,
+        crate::messages::advice::text_between(&output, "If not, run `", "`")?,
     )?
     .ok()?;
     terraform.apply()?;
@@ -286,8 +286,8 @@ pub(crate) fn import_ids(lab: &Lab) -> Result<Vec<(String, String)>> {
     Ok(all.into_iter().map(|(address, id)| (address, id.to_string())).collect())
 }
 
-/// The provider is killed at places that are hard to come back from; a member is left down in the middle of its hand-over. The next apply
-/// goes on from there, and nothing is lost.
+/// The provider is killed at places that are hard to come back from; a member is left down in the middle of its
+/// hand-over. The next apply continues from there, and nothing is lost.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_adoption_continues_wherever_it_was_interrupted() -> Result<()> {
@@ -325,8 +325,8 @@ fn an_adoption_continues_wherever_it_was_interrupted() -> Result<()> {
             Ok(with("/etc/etcd/main/adopted-from")?.len() >= hosts && !with("/etc/etcd/main/adopting")?.is_empty())
         })?;
         running.kill_provider()?;
-        let said = running.wait()?;
-        ensure!(!said.success(), "{moment}: it was not cut off");
+        let output = running.wait()?;
+        ensure!(!output.success(), "{moment}: it was not cut off");
         eprintln!(
             "cut off when {moment}; the marks stand on {:?}",
             with("/etc/etcd/main/adopting")?

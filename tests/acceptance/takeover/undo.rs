@@ -1,4 +1,4 @@
-//! The guide's way back from an adoption.
+//! Follows the guide's steps for undoing an adoption.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::LabSpec;

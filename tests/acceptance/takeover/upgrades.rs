@@ -1,4 +1,4 @@
-//! An upgrade of the provider: a cluster that an older one formed.
+//! An upgrade of the provider, on a cluster that an older provider has bootstrapped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ resource "etcd_client_certificate" "app" {
 }
 "#;
 
-/// Blocks whose objects are in etcd's data, which is not kept. [`RECREATE_CONTENTS_COMMANDS`] makes them again.
+/// Blocks whose objects live in etcd's data, which the fixtures don't keep. [`RECREATE_CONTENTS_COMMANDS`] creates them
+/// again.
 const ETCD_CONTENTS_HCL: &str = r#"
 resource "etcd_key" "motd" {
   cluster    = etcd_cluster.main
@@ -56,14 +57,14 @@ const RECREATE_CONTENTS_COMMANDS: [&str; 5] = [
     "user grant-role app app",
 ];
 
-/// The begin of the provider's block, and of what follows it.
+/// The text that starts the provider block in a configuration, and the text that starts the block after it.
 const PROVIDER_BLOCK_BOUNDS: [&str; 2] = ["provider \"etcd\"", "resource \"etcd_server\""];
 
 #[test]
 #[ignore = "needs an older provider: tests/upgrade runs it"]
 fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
     let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
-    let kept = std::env::var_os("KEEP_STATE").filter(|folder| !folder.is_empty());
+    let kept = std::env::var_os("KEEP_STATE").filter(|dir| !dir.is_empty());
     let kept = kept.map(PathBuf::from);
     let lab = LabSpec::standard(&lab_prefix("upgrade")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -72,17 +73,17 @@ fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
         + STATEFUL_BLOCKS_HCL
         + if kept.is_some() { ETCD_CONTENTS_HCL } else { "" };
     terraform.write_config_and_init(&text)?;
-    if let Some(folder) = &kept {
-        // The permits to found are gone as soon as members have started.
+    if let Some(dir) = &kept {
+        // The bootstrap permits are gone as soon as members have started.
         let cluster = ["apply", "-target=etcd_cluster.main", "-auto-approve", "-input=false"];
         terraform.run(&cluster)?.ok()?;
-        save_server_files(&lab, folder)?;
+        save_server_files(&lab, dir)?;
     }
     terraform.apply()?;
     terraform.assert_empty_plan()?;
-    if let Some(folder) = &kept {
-        save_server_files(&lab, folder)?;
-        save_state_fixture(&terraform, folder)?;
+    if let Some(dir) = &kept {
+        save_server_files(&lab, dir)?;
+        save_state_fixture(&terraform, dir)?;
     }
     terraform.use_provider(PROVIDER_BINARY)?;
     terraform.write_config_and_init(&text)?;
@@ -100,11 +101,11 @@ fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<
         .with_disk("a1", FileSystem::Ext4)
         .start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let founded = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
-    let changed = founded
+    let bootstrapped = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
+    let changed = bootstrapped
         .clone()
         .with_member("config", r#"{ "snapshot-count" = "20000" }"#);
-    for (what, configuration) in [("a founding", founded), ("a change", changed)] {
+    for (what, configuration) in [("a founding", bootstrapped), ("a change", changed)] {
         terraform.use_provider(&old)?;
         terraform.write_config_and_init(&configuration.render())?;
         terraform.apply()?;
@@ -126,7 +127,8 @@ fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<
     Ok(())
 }
 
-/// The first resource of this type as the file has it. `terraform show` reads no state of an older schema.
+/// The attributes of the first resource of type `kind`, read directly from the state file. `terraform show` can't read
+/// a state with an older schema.
 pub(super) fn stored_attributes(terraform: &Terraform<'_>, kind: &str) -> Result<serde_json::Value> {
     let state = fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     let state: serde_json::Value = serde_json::from_str(&state)?;
@@ -184,7 +186,7 @@ pub(super) fn fixture_dir(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// Gives Terraform the kept state and configuration, with the way to this lab's servers. Returns the configuration.
+/// Gives Terraform the fixture's state and configuration, with the SSH settings of this lab. Returns the configuration.
 pub(super) fn configure_from_fixture(lab: &Lab, terraform: &Terraform<'_>, release: &Path) -> Result<String> {
     let [begin, end] = PROVIDER_BLOCK_BOUNDS;
     let ours = Configuration::new(lab, &HOSTS, DEFAULT_ETCD_VERSION)?.render();
@@ -198,7 +200,8 @@ pub(super) fn configure_from_fixture(lab: &Lab, terraform: &Terraform<'_>, relea
     Ok(text)
 }
 
-/// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
+/// Restores the files that an earlier release wrote on its servers, which bootstrap the cluster once more under the
+/// same IDs. Then checks that this provider takes the cluster over.
 fn check_upgrade_from_fixture(name: &str) -> Result<()> {
     let release = fixture_dir(name);
     let lab = LabSpec::standard(&lab_prefix(&format!("kept-{:.12}", name.replace('.', ""))))
@@ -245,26 +248,26 @@ const PREPARE_SERVER_SCRIPT: &str = "set -eu
     chown -R root:etcd-main /etc/etcd/main; chmod -R u=rwX,g=rX,o= /etc/etcd/main; chmod 755 /etc/etcd/main/guard
     systemctl daemon-reload; systemctl enable etcd-main";
 
-/// The provider that was just built takes the cluster over: it may write its own files again, and restarts a member only if the plan says so. Then a change goes through, and
-/// a destroy leaves nothing.
+/// Checks that the provider that was just built takes the cluster over: it may rewrite its own files, and restarts a
+/// member only if the plan announces that. Then a change must succeed, and a destroy must leave nothing.
 fn check_new_provider_takes_over(lab: &Lab, terraform: &Terraform, text: &str) -> Result<()> {
     let cluster = assert_one_cluster(lab, &HOSTS)?;
     let writer = Writer::start(lab, &HOSTS)?;
     let before = member_start_times(lab, &HOSTS)?;
-    let said = terraform.apply()?;
+    let output = terraform.apply()?;
     terraform.assert_empty_plan()?;
     let after = member_start_times(lab, &HOSTS)?;
     let restarted = HOSTS.iter().filter(|host| after[**host] != before[**host]).count();
     ensure!(
-        said.matches(" restarts: ").count() == restarted,
-        "{restarted} restarted: {said}"
+        output.matches(" restarts: ").count() == restarted,
+        "{restarted} restarted: {output}"
     );
     for host in HOSTS {
         run_on(lab, host, "systemctl is-active etcd-reconnect@main")?;
     }
-    // Releases that note the time of an empty founding also compact by default, and issue lasting certificates.
+    // Releases that note the time of an empty bootstrap also compact by default, and issue lasting certificates.
     let is_recent = stored_attributes(terraform, "etcd_cluster")?["founded_empty_at"].is_string();
-    ensure!(is_recent || said.contains("tls.certificate_lifetime"), "{said}");
+    ensure!(is_recent || output.contains("tls.certificate_lifetime"), "{output}");
     for host in HOSTS {
         ensure!(etcd_configuration(lab, host)?.0.contains("auto-compaction") == is_recent);
         run_on(
@@ -297,8 +300,9 @@ fn check_new_provider_takes_over(lab: &Lab, terraform: &Terraform, text: &str) -
     Ok(())
 }
 
-/// Keeps what the provider wrote on the servers, and their host keys, which the state has.
-pub(crate) fn save_server_files(lab: &Lab, folder: &Path) -> Result<()> {
+/// Copies the files that the provider wrote on the servers into a fixture directory, with the host keys, which the
+/// state has pinned.
+pub(crate) fn save_server_files(lab: &Lab, dir: &Path) -> Result<()> {
     for host in lab.hosts() {
         let paths = run_on(
             lab,
@@ -306,7 +310,7 @@ pub(crate) fn save_server_files(lab: &Lab, folder: &Path) -> Result<()> {
             "find /etc -type f '(' -path '*etcd*' -o -name k3s.service -o -name 'ssh_host_ed25519_key*' -o -path /etc/hosts ')'",
         )?;
         for path in paths.lines() {
-            let kept = folder.join("servers").join(host).join(path.trim_start_matches('/'));
+            let kept = dir.join("servers").join(host).join(path.trim_start_matches('/'));
             fs::create_dir_all(kept.parent().context("a file in no folder")?)?;
             // To the last line end.
             fs::write(kept, lab.exec(host, &format!("cat '{path}'"))?.stdout)?;
@@ -329,19 +333,19 @@ pub(crate) fn restore_server_files(lab: &Lab, host: &str, from: &Path, to: &Path
 }
 
 /// Writes configuration and state for `tests/protocol/upgrades.rs`. Nothing in them expires.
-pub(super) fn save_state_fixture(terraform: &Terraform, folder: &Path) -> Result<()> {
+pub(super) fn save_state_fixture(terraform: &Terraform, dir: &Path) -> Result<()> {
     let text = fs::read_to_string(terraform.work_dir().join("main.tf"))?;
     let [begin, end] = PROVIDER_BLOCK_BOUNDS.map(|part| text.find(part).context("a part is missing"));
-    // The way to the lab's servers is of this machine.
+    // The SSH settings for the lab's servers are specific to this machine.
     let text = format!("{}provider \"etcd\" {{}}\n{}", &text[..begin?], &text[end?..]);
-    fs::write(folder.join("main.tf"), text)?;
+    fs::write(dir.join("main.tf"), text)?;
     let mut schema: Value = serde_json::from_str(&terraform.run(&["providers", "schema", "-json"])?.ok()?)?;
     strip_descriptions(&mut schema);
-    fs::write(folder.join("schema.json"), schema.to_string() + "\n")?;
+    fs::write(dir.join("schema.json"), schema.to_string() + "\n")?;
     let mut state: Value = serde_json::from_str(&fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?)?;
     postpone_expiry_dates(&mut state);
     Ok(fs::write(
-        folder.join("terraform.tfstate"),
+        dir.join("terraform.tfstate"),
         serde_json::to_string_pretty(&state)? + "\n",
     )?)
 }

@@ -24,8 +24,8 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
             .with_cluster("advertise_to_clients", format!("{kind:?}"))
             .render()
     };
-    let scene = ClusterFixture::bootstrap(&lab, &TWO_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &TWO_HOSTS)?;
+    let terraform = &fixture.terraform;
     for file in ["client-ca.crt", "operator.crt", "operator.key"] {
         let text = lab.read_file("a1", &format!("/etc/etcd/main/pki/{file}"))?;
         lab.write_file("c1", &format!("/root/{file}"), text.as_bytes())?;
@@ -52,8 +52,8 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
     let imports =
         import_blocks(&lab, &TWO_HOSTS, PlainSetup::Debian, true)?.replace(", adopted_from = \"etcd.service\"", "");
     terraform.write_file("main.tf", &(with("public_addresses") + &imports))?;
-    let said = terraform.apply()?;
-    ensure!(said.contains("5 imported, 0 added, 0 changed"), "{said}");
+    let output = terraform.apply()?;
+    ensure!(output.contains("5 imported, 0 added, 0 changed"), "{output}");
     Ok(())
 }
 
@@ -63,8 +63,8 @@ fn the_advice_on_data_below_a_packages_directory_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("beside-package"))
         .only_hosts(&TWO_HOSTS)
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &TWO_HOSTS)?;
-    let terraform = &scene.terraform;
+    let fixture = ClusterFixture::bootstrap(&lab, &TWO_HOSTS)?;
+    let terraform = &fixture.terraform;
     // A package that was removed and not purged leaves this file.
     run_on(&lab, "b1", "touch /var/lib/dpkg/info/etcd-server.postrm")?;
     let advice = ["\"/var/lib/etcd-members/main\"", "`terraform taint`"];

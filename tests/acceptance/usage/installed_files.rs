@@ -29,7 +29,8 @@ fn installed_names(lab: &Lab) -> Result<BTreeSet<String>> {
     Ok(all.iter().flat_map(|text| text.lines()).map(str::to_owned).collect())
 }
 
-/// The names in the page's code spans, with `*` for a placeholder. A lone `.service` means the service of the unit before it.
+/// The names in the page's code spans, with `*` for a placeholder. A lone `.service` means the service of the unit
+/// before it.
 fn documented_names() -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     let section = HOW_IT_WORKS_PAGE
@@ -47,7 +48,8 @@ fn documented_names() -> Vec<String> {
     names
 }
 
-/// A directory of the page covers the directories above it and all below it. A unit's instance covers its template.
+/// Whether `name` from the page covers the installed item `found`. A directory covers the directories above it and
+/// everything below it, and a unit's instance covers its template.
 fn name_covers(name: &str, found: &str) -> bool {
     let name = name.replace("@main.", "@.");
     let (start, end) = name.split_once('*').unwrap_or((&name, ""));

@@ -1,7 +1,7 @@
 //! `terraform init` installs a release from a registry, and from mirrors, as it does for users.
 //!
-//! The registry is a folder that is served over TLS on loopback. `.release/build` makes the release from the program that the tests were built
-//! with. `RELEASE=FOLDER` tries a real one, such as the release workflow makes.
+//! The registry is a directory that is served over TLS on loopback. `.release/build` makes the release from the program
+//! that the tests were built with. `RELEASE=FOLDER` tries a real one, such as the release workflow makes.
 
 mod https_server;
 mod release;
@@ -51,14 +51,14 @@ impl Registry {
         self.root.path().join("public")
     }
 
-    /// A user with the configuration.
+    /// A user with the test's configuration and these Terraform settings, who trusts the registry's CA.
     fn user_with_settings(&self, minor: &str, settings: &str) -> Result<FreshUser> {
         let user = FreshUser::new(minor, settings)?.trusting_ca(&self.server.ca_file);
         fs::write(user.work_dir().join("main.tf"), CONFIGURATION)?;
         Ok(user)
     }
 
-    /// One whose Terraform asks this registry in the place of the public ones.
+    /// A user whose Terraform uses this registry in place of the public ones.
     fn user_of_registry(&self, minor: &str) -> Result<FreshUser> {
         let host = |name: &str| {
             let services = format!("\"providers.v1\" = \"{}v1/providers/\"", self.server.url);
@@ -67,25 +67,25 @@ impl Registry {
         self.user_with_settings(minor, &(host("registry.terraform.io") + &host("registry.opentofu.org")))
     }
 
-    /// `terraform init` fails for this reason.
+    /// Checks that `terraform init` fails with a message that contains `why`.
     fn assert_init_fails(&self, minor: &str, why: &str) -> Result<()> {
-        let said = self
+        let output = self
             .user_of_registry(minor)?
             .terraform_command(&["init", "-no-color"])
             .output()?;
-        let words = String::from_utf8_lossy(&said.stderr).replace(['│', '\n'], " ");
+        let words = String::from_utf8_lossy(&output.stderr).replace(['│', '\n'], " ");
         let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
-        ensure!(!said.status.success() && words.contains(why), "{minor}: {words}");
+        ensure!(!output.status.success() && words.contains(why), "{minor}: {words}");
         Ok(())
     }
 }
 
 fn check_install_from_registry(registry: &Registry, minor: &str) -> Result<()> {
     let user = registry.user_of_registry(minor)?;
-    let said = user.run_terraform(&["init", "-no-color"])?;
+    let output = user.run_terraform(&["init", "-no-color"])?;
     let signed = format!("signed, key ID {})", registry.signer.key_id());
-    ensure!(said.contains(&signed), "{minor}: {said}");
-    // The installed provider answers Terraform.
+    ensure!(output.contains(&signed), "{minor}: {output}");
+    // The installed provider responds to Terraform.
     let schema = user.run_terraform(&["providers", "schema", "-json"])?;
     ensure!(schema.contains("\"etcd_member\""), "{schema}");
     let archives = archive_checksums(&registry.public_dir().join("files"))?;
@@ -106,7 +106,7 @@ fn check_install_from_registry(registry: &Registry, minor: &str) -> Result<()> {
     Ok(())
 }
 
-/// `terraform providers mirror` makes a folder that serves as a mirror in both ways.
+/// Checks that a directory from `terraform providers mirror` works both as a filesystem mirror and as a network mirror.
 fn check_install_from_mirrors(registry: &Registry, minor: &str) -> Result<()> {
     let name = format!("mirror-{minor}");
     let mirror = registry.public_dir().join(&name).display().to_string();
@@ -148,7 +148,7 @@ fn a_release_is_installed_from_a_registry_and_from_mirrors() -> Result<()> {
     tested_cli_versions().try_for_each(|minor| registry.assert_init_fails(minor, "checksum"))
 }
 
-/// Someone with three servers and Terraform, who has no compiler, and in fact no other program.
+/// The user has three servers and Terraform, but no compiler or any other program.
 #[test]
 fn the_quickstarts_cluster_forms_with_what_a_registry_has() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];

@@ -16,20 +16,21 @@ use crate::lab_prefix;
 const API_SERVERS: [&str; 2] = ["a1", "b1"];
 pub(crate) const CURL_COMMAND: &str = "curl -sk -m 20 -H 'Authorization: Bearer secret' https://127.0.0.1:6443";
 pub(crate) const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
-/// The flags that have nothing to do with etcd.
+/// The flags of kube-apiserver that have nothing to do with etcd.
 pub(crate) const API_SERVER_FLAGS: &str = "--token-auth-file=/root/tokens --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer=https://test \
     --service-account-key-file=/root/accounts.key --service-account-signing-key-file=/root/accounts.key --endpoint-reconciler-type=none";
 
-/// Gives a1 and b1 the program, and the files that [`API_SERVER_FLAGS`] name.
+/// Installs kube-apiserver on a1 and b1, with the files that [`API_SERVER_FLAGS`] names.
 pub(crate) fn install_api_servers(lab: &Lab, programs: &Path) -> Result<()> {
     install_binaries(lab, &API_SERVERS, programs, &["kube-apiserver"])
 }
 
-/// The same for any hosts and programs.
-pub(crate) fn install_binaries(lab: &Lab, hosts: &[&str], folder: &Path, programs: &[&str]) -> Result<()> {
+/// Copies these binaries from a local directory to the hosts, and creates the token and key files for an API server
+/// there.
+pub(crate) fn install_binaries(lab: &Lab, hosts: &[&str], dir: &Path, programs: &[&str]) -> Result<()> {
     for host in hosts {
         for program in programs {
-            lab.write_file(host, &format!("/root/{program}"), &std::fs::read(folder.join(program))?)?;
+            lab.write_file(host, &format!("/root/{program}"), &std::fs::read(dir.join(program))?)?;
         }
         run_on(
             lab,
@@ -51,7 +52,7 @@ impl Kubernetes<'_> {
         self.terraform.apply().map(drop)
     }
 
-    /// One API server after the other gets the files and flags of the outputs.
+    /// Restarts one API server after the other, with the files and flags from Terraform's outputs.
     fn restart_api_servers(&self) -> Result<()> {
         let (files, flags) = (
             self.terraform.output_value("files")?,
@@ -78,7 +79,8 @@ impl Kubernetes<'_> {
         Ok(())
     }
 
-    /// Writes through both API servers during a change. Each has to go on afterwards, without a restart, and to have all that it acknowledged.
+    /// Writes through both API servers during `change`. Checks that each keeps working without a restart, and has every
+    /// write that it acknowledged.
     fn assert_writes_survive(&self, name: &str, change: impl FnOnce() -> Result<()>) -> Result<()> {
         for host in API_SERVERS {
             let writes = format!(
@@ -124,7 +126,7 @@ impl Kubernetes<'_> {
         )?)?)
     }
 
-    /// kubeadm makes the same flags of the configuration.
+    /// Checks that kubeadm derives the same flags from the output `kubeadm_configuration`.
     fn assert_kubeadm_flags_match(&self, programs: &Path) -> Result<()> {
         let configuration = self.terraform.output_value("kubeadm_configuration")?;
         self.lab
@@ -147,14 +149,14 @@ impl Kubernetes<'_> {
         Ok(())
     }
 
-    /// A client that watches from a revision after the snapshot has to learn that it missed something.
+    /// Restores a snapshot, and checks that a client that watches from a later revision learns that it missed events.
     fn check_restore_expires_watches(&self, configuration: Configuration) -> Result<()> {
         self.terraform
             .write_file("snapshot.tf", &snapshot_hcl("path = \"main.db\""))?;
         self.terraform.apply()?;
         self.assert_writes_survive("later", || Ok(()))?;
         let listed = self.list_config_maps("a1")?;
-        let seen = listed["metadata"]["resourceVersion"].as_str().context("no version")?;
+        let observed = listed["metadata"]["resourceVersion"].as_str().context("no version")?;
         self.terraform.destroy()?;
         self.terraform.write_file("snapshot.tf", "")?;
         self.apply(&configuration.with_cluster(
@@ -167,7 +169,7 @@ impl Kubernetes<'_> {
         let watched = run_on(
             self.lab,
             "a1",
-            &format!("{CURL_COMMAND}{CONFIG_MAPS_PATH}'?watch=1&resourceVersion={seen}'"),
+            &format!("{CURL_COMMAND}{CONFIG_MAPS_PATH}'?watch=1&resourceVersion={observed}'"),
         )?;
         ensure!(watched.contains("\"code\":410"), "{watched}");
         self.assert_writes_survive("restored", || Ok(()))

@@ -27,8 +27,8 @@ fn check_module_tests_pass(minor: &str) -> Result<()> {
             )
         };
         run(&["init", "-no-color"])?;
-        let said = run(&["test", "-no-color"])?;
-        ensure!(said.contains(" passed, 0 failed"), "{minor}, {module}: {said}");
+        let output = run(&["test", "-no-color"])?;
+        ensure!(output.contains(" passed, 0 failed"), "{minor}, {module}: {output}");
     }
     user.run_install_script(&["--remove"])?;
     let left = fs::read_dir(user.plugin_dir())?.count();

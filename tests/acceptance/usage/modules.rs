@@ -1,5 +1,5 @@
-//! The modules of the examples at work: ten clusters of five over three regions in one configuration, and a provider alias for each
-//! region.
+//! The modules of the examples in use: ten clusters of five over three regions in one configuration, and a provider
+//! alias for each region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -35,8 +35,8 @@ fn client_port(number: u16) -> u16 {
     25000 + number
 }
 
-/// An example's folder as a module's source. It has to be a relative path: Terraform takes an absolute one for a package, in which
-/// `../modules/region` would lead nowhere.
+/// An example's directory as a module's source. It has to be a relative path: Terraform takes an absolute one for a
+/// package, in which `../modules/region` would lead nowhere.
 pub(crate) fn module_source(terraform: &Terraform<'_>, example: &str) -> Result<String> {
     let up: PathBuf = terraform
         .work_dir()
@@ -69,7 +69,8 @@ fn site_servers_hcl(lab: &Lab, site: &str) -> Result<String> {
     Ok(text + "    }")
 }
 
-/// The example `multi-region`, with the lab's servers in its regions. `configs` are the options of etcd of single clusters.
+/// The example `multi-region`, with the lab's servers in its regions. `configs` are the options of etcd of single
+/// clusters.
 fn ten_clusters_hcl(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16, &str>) -> Result<String> {
     let mut text = format!(
         "module \"ten\" {{\n  source = {}\n  private_key_file = {}\n  known_hosts_file = {}\n  etcd_version = {}\n  \
@@ -82,7 +83,7 @@ fn ten_clusters_hcl(lab: &Lab, terraform: &Terraform<'_>, configs: &BTreeMap<u16
     );
     text.push_str("  clusters = {\n");
     for number in 0..CLUSTER_COUNT {
-        // Fifty members share the processors of one machine here: patience, as over a long way.
+        // Fifty members share the processors of one machine here: long timeouts, as over a long distance.
         writeln!(
             text,
             "    {} = {{ peer_port = {}, client_port = {}, heartbeat_interval = 500, election_timeout = 5000, etcd_config = {} }}",
@@ -118,7 +119,7 @@ fn lab_for_ten_clusters() -> Result<Lab> {
         .start()
 }
 
-/// Destroys all, and sees that nothing is left on the hosts.
+/// Destroys everything, and checks that nothing is left on the hosts.
 fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, what: &str) -> Result<()> {
     run_and_measure(
         terraform,
@@ -133,7 +134,7 @@ fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, what: &str) ->
     Ok(())
 }
 
-/// Runs Terraform to its end, and says how long that took and how much memory the largest of the provider's processes had.
+/// Runs Terraform until it exits, and prints its duration and the peak memory of the largest provider process.
 fn run_and_measure(terraform: &Terraform<'_>, what: &str, arguments: &[&str]) -> Result<Output> {
     let begun = Instant::now();
     let mut running = terraform.start_in_background(arguments)?;
@@ -168,23 +169,24 @@ fn statuses(lab: &Lab, host: &str) -> Result<BTreeMap<String, Value>> {
          --endpoints=https://127.0.0.1:$((25000 + 1${{c#c}} - 100)) endpoint status -w json || exit; echo; done"
     );
     let text = lab.exec(host, &script)?.ok()?;
-    let answers = text.lines().filter(|line| !line.trim().is_empty());
-    let answers: Vec<Value> = answers
+    let responses = text.lines().filter(|line| !line.trim().is_empty());
+    let responses: Vec<Value> = responses
         .map(|line| serde_json::from_str(line).with_context(|| line.to_owned()))
         .collect::<Result<_>>()?;
     ensure!(
-        answers.len() == usize::from(CLUSTER_COUNT),
+        responses.len() == usize::from(CLUSTER_COUNT),
         "{host} has these members: {text}"
     );
     let named = (0..CLUSTER_COUNT)
         .map(cluster_name)
-        .zip(answers.into_iter().map(|answer| answer[0]["Status"].clone()));
+        .zip(responses.into_iter().map(|response| response[0]["Status"].clone()));
     Ok(named.collect())
 }
 
-/// Checks that on every host each cluster's member follows one leader, the same in all five, and returns the clusters' IDs.
+/// Checks that on every host each cluster's member follows one leader, the same in all five, and returns the clusters'
+/// IDs.
 fn assert_ten_clusters_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
-    let mut seen: BTreeMap<String, BTreeSet<(u64, u64)>> = BTreeMap::new();
+    let mut observed: BTreeMap<String, BTreeSet<(u64, u64)>> = BTreeMap::new();
     let mut members = BTreeSet::new();
     for host in HOSTS {
         for (cluster, status) in statuses(lab, host)? {
@@ -192,15 +194,15 @@ fn assert_ten_clusters_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
             let leader = status["leader"].as_u64().unwrap_or(0);
             ensure!(leader != 0, "the member of {cluster} on {host} has no leader");
             members.insert(status["header"]["member_id"].as_u64().context("no member ID")?);
-            seen.entry(cluster).or_default().insert((id, leader));
+            observed.entry(cluster).or_default().insert((id, leader));
         }
     }
     ensure!(members.len() == 50, "{} different members", members.len());
     ensure!(
-        seen.values().all(|views| views.len() == 1),
-        "the members differ: {seen:?}"
+        observed.values().all(|views| views.len() == 1),
+        "the members differ: {observed:?}"
     );
-    let ids: BTreeMap<String, u64> = seen
+    let ids: BTreeMap<String, u64> = observed
         .into_iter()
         .filter_map(|(cluster, views)| Some((cluster, views.first()?.0)))
         .collect();
@@ -211,7 +213,7 @@ fn assert_ten_clusters_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
     Ok(ids)
 }
 
-/// Each cluster writes through one host and reads through another.
+/// Checks for each cluster that a write through one host is read through another.
 fn assert_ten_clusters_replicate(lab: &Lab) -> Result<()> {
     for number in 0..CLUSTER_COUNT {
         let (from, to) = (HOSTS[usize::from(number) % 5], HOSTS[usize::from(number + 2) % 5]);
@@ -229,8 +231,8 @@ fn assert_ten_clusters_replicate(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Everything on the hosts that a change could touch, by host and cluster: when the members' processes were started, and their
-/// files with the times of their last change.
+/// Everything on the hosts that a change could touch, by host and cluster: when the members' processes were started,
+/// and their files with the times of their last change.
 fn processes_and_file_times(lab: &Lab) -> Result<BTreeMap<(String, String), String>> {
     let mut all = BTreeMap::new();
     for host in HOSTS {
@@ -359,19 +361,19 @@ fn a_cluster_works_with_a_provider_alias_for_each_region() -> Result<()> {
         "main.tf",
         &aliased_regions_hcl(&lab, &terraform, "{ \"snapshot-count\" = \"5000\" }")?,
     )?;
-    let said = run_and_measure(
+    let output = run_and_measure(
         &terraform,
         "a rolling change by three provider processes",
         APPLY_ARGUMENTS,
     )?
     .ok()?;
-    ensure!(said.contains("0 added, 5 changed, 0 destroyed"), "{said}");
+    ensure!(output.contains("0 added, 5 changed, 0 destroyed"), "{output}");
     let written = writer.stop()?;
     eprintln!("meanwhile: {written}");
     written.assert_nothing_lost()?;
     for host in HOSTS {
-        let said = member_status(&lab, host)?;
-        ensure!(said.cluster_id == id && said.leader_id != 0, "{host}: {said:?}");
+        let output = member_status(&lab, host)?;
+        ensure!(output.cluster_id == id && output.leader_id != 0, "{host}: {output:?}");
     }
     terraform.assert_empty_plan()?;
 

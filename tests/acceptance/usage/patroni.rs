@@ -23,8 +23,8 @@ pub(crate) fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
     .to_owned())
 }
 
-pub(crate) fn wait_for_sql_result(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
-    eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| patroni_journal(lab, host))
+pub(crate) fn wait_for_sql_result(lab: &Lab, host: &str, query: &str, response: &str) -> Result<()> {
+    eventually(query, || Ok(sql(lab, host, query)? == response)).with_context(|| patroni_journal(lab, host))
 }
 
 fn patroni_journal(lab: &Lab, host: &str) -> String {
@@ -97,7 +97,8 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
     check_patroni_failover("patroni", ["3.5.30", "3.6.16"], false)
 }
 
-/// With Patroni 4. The one of Debian 12 demotes the primary if the renewal of its lease is the first request with an invalid token.
+/// This test runs Patroni 4. The Patroni of Debian 12 demotes the primary if the renewal of its lease is the first
+/// request with an invalid token.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {

@@ -32,7 +32,7 @@ fn plan_and_lose_the_key(terraform: &Terraform<'_>, text: &str, options: &[&str]
         .map(drop)
 }
 
-/// Wants a destroy without a login to fail, and to keep the whole state.
+/// Checks that a destroy that can't log in fails, and keeps the whole state.
 pub(crate) fn assert_destroy_without_key_fails(terraform: &Terraform<'_>, text: &str) -> Result<()> {
     let before = terraform.run(&["state", "list"])?.ok()?;
     plan_and_lose_the_key(terraform, text, &["-destroy"])?;
@@ -43,12 +43,13 @@ pub(crate) fn assert_destroy_without_key_fails(terraform: &Terraform<'_>, text: 
     terraform.write_file("main.tf", text)
 }
 
-/// A second state with a user in the cluster of the first one, and its configuration without the user.
-fn second_state<'a>(scene: &ClusterFixture<'a>, text: &str) -> Result<(Terraform<'a>, String)> {
-    scene.terraform.write_file("output.tf", CLUSTER_OUTPUT_HCL)?;
-    scene.terraform.apply()?;
-    let second = Terraform::new(scene.lab, "1.15")?;
-    second.write_file("cluster.json", &scene.terraform.output_value("cluster")?.to_string())?;
+/// Creates a second working directory that manages an etcd user in the fixture's cluster. Returns it, and its
+/// configuration without the user.
+fn second_state<'a>(fixture: &ClusterFixture<'a>, text: &str) -> Result<(Terraform<'a>, String)> {
+    fixture.terraform.write_file("output.tf", CLUSTER_OUTPUT_HCL)?;
+    fixture.terraform.apply()?;
+    let second = Terraform::new(fixture.lab, "1.15")?;
+    second.write_file("cluster.json", &fixture.terraform.output_value("cluster")?.to_string())?;
     let provider = text[..text.find("resource ").unwrap_or_default()].to_owned();
     second.write_config_and_init(&(provider.clone() + USER_HCL))?;
     second.apply()?;
@@ -99,14 +100,14 @@ fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-token"))
         .only_hosts(&THREE_HOSTS[..2])
         .start()?;
-    let scene = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
     let alone = Configuration::new(&lab, &["a1"], ETCD_VERSION)?
         .with_cluster("recovery", recovery_hcl("a1", &["b1"]))
         .render();
-    let (second, provider) = second_state(&scene, &alone)?;
+    let (second, provider) = second_state(&fixture, &alone)?;
     lab.power_off("b1")?;
-    scene.terraform.converge(&alone)?;
-    second.write_file("cluster.json", &scene.terraform.output_value("cluster")?.to_string())?;
+    fixture.terraform.converge(&alone)?;
+    second.write_file("cluster.json", &fixture.terraform.output_value("cluster")?.to_string())?;
     second.write_file("main.tf", &provider)?;
     second
         .run_with_codes("apply", &[])?

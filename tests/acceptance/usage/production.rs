@@ -1,4 +1,5 @@
-//! The module `cluster` goes from its README's text through "Before production", behind the README's firewall and with its SSH settings.
+//! The module `cluster` goes from its README's text through "Before production", behind the README's firewall and with
+//! its SSH settings.
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{Lab, LabSpec, cache_dir, private_key_file};
@@ -35,7 +36,8 @@ output "key" {
 }
 "#;
 
-/// The servers reach each other only at the peer port.
+/// Installs the README's firewall on the host, so that the servers reach each other only at the peer port, and installs
+/// age.
 fn prepare_host(lab: &Lab, host: &str) -> Result<()> {
     let rules = format!(
         "table inet readme {{ chain input {{ type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept; \

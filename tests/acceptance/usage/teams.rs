@@ -1,4 +1,4 @@
-//! The README on a usual laptop, and the guide for teams, word by word.
+//! The README on a usual laptop, and the guide for teams, followed exactly.
 
 use std::fs;
 use std::process::Command;

@@ -59,8 +59,8 @@ fn check_terraform_test_runs(minor: &str) -> Result<()> {
     terraform.write_config_and_init(&text.replace(&provider, ""))?;
     std::fs::create_dir_all(terraform.work_dir().join("tests"))?;
     terraform.write_file("tests/cluster.tftest.hcl", &(provider + TEST_RUNS_HCL))?;
-    let said = terraform.run(&["test", "-no-color"])?;
-    ensure!(said.success(), "{minor}: {}{}", said.stdout, said.stderr);
+    let output = terraform.run(&["test", "-no-color"])?;
+    ensure!(output.success(), "{minor}: {}{}", output.stdout, output.stderr);
     for host in HOSTS {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");

@@ -1,5 +1,6 @@
-//! How long `terraform apply` takes to form a cluster, beside the same files pushed by parallel OpenSSH (the floor) and by
-//! Terraform's own provisioners. In the lab: it needs root and what `tests/setup` installs. See `tests/benches/README.md`.
+//! How long `terraform apply` takes to form a cluster, compared with the same files pushed by parallel OpenSSH (the
+//! baseline) and by Terraform's own provisioners. In the lab: it needs root and what `tests/setup` installs. See
+//! `tests/benches/README.md`.
 //!
 //!     cargo bench --features acceptance --bench apply
 
@@ -97,7 +98,7 @@ fn measure(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Everything that is ready before a clock runs.
+/// The lab, working directories and scripts of the benchmark, all prepared before any time is measured.
 struct Bench<'a> {
     lab: &'a Lab,
     etcd: &'a str,
@@ -107,7 +108,8 @@ struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    /// Prepares the three ways. The first provider forms a cluster once, uncounted: its files are what the others push.
+    /// Prepares the three methods: the provider, OpenSSH and provisioners. The first provider forms a cluster once,
+    /// unmeasured, and the other methods push its files.
     fn new(lab: &'a Lab, arguments: &'a Arguments) -> Result<Self> {
         let variables = terraform_variables(lab, arguments)?;
         let mut providers = Vec::new();
@@ -142,7 +144,8 @@ impl<'a> Bench<'a> {
         Ok(bench)
     }
 
-    /// Takes the ways in turn, so that what else the machine does meets all of them alike.
+    /// Measures each method `rounds` times. The methods alternate, so that other load on the machine affects them
+    /// equally.
     fn measure(&self, rounds: usize) -> Result<Times> {
         let mut times = Times {
             providers: vec![Vec::new(); self.providers.len()],

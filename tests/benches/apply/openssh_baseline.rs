@@ -1,4 +1,4 @@
-//! The floor: the files that the provider leaves, pushed by OpenSSH to all servers at once.
+//! The baseline: the files that the provider leaves, pushed by OpenSSH to all servers at once.
 
 use std::process::{Command, Output, Stdio};
 
@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use etcd_lab::Lab;
 use terraform_provider_etcd::host::shell;
 
-/// One script that makes a server's member.
+/// A script that installs the member of one server.
 pub(crate) struct InstallScript {
-    /// The server.
+    /// The host that the script is for.
     pub host: String,
     /// Installs and starts the member when root runs it.
     pub script: String,
@@ -46,8 +46,8 @@ fn gather_install_script(lab: &Lab, host: &str) -> Result<InstallScript> {
     })
 }
 
-/// Runs each server's script over an SSH connection of its own, all at once. One connection a server and no copy before:
-/// OpenSSH can't do with fewer round trips.
+/// Runs each server's script over an SSH connection of its own, all at once. One connection a server and no copy
+/// before: OpenSSH can't do with fewer round trips.
 pub(crate) fn run_install_scripts(lab: &Lab, members: &[InstallScript]) -> Result<()> {
     for_each_in_parallel(members, |member| {
         let mut command = lab.ssh_command("admin", &member.host)?;
@@ -56,7 +56,7 @@ pub(crate) fn run_install_scripts(lab: &Lab, members: &[InstallScript]) -> Resul
     })
 }
 
-/// Checks that every member answers as one of the same cluster, with a leader and all the others as members.
+/// Checks that every member responds, belongs to the same cluster, has a leader, and lists all the others.
 pub(crate) fn assert_cluster_healthy(lab: &Lab, etcd: &str) -> Result<()> {
     let hosts = lab.hosts();
     let script = format!(
@@ -82,7 +82,7 @@ pub(crate) fn assert_cluster_healthy(lab: &Lab, etcd: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes all servers what they were.
+/// Removes the cluster from all servers.
 pub(crate) fn clean_up_servers(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         lab.exec(host, include_str!("clear.sh"))?

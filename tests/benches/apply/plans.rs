@@ -1,4 +1,4 @@
-//! A plan without changes, beside a look at the same servers by parallel OpenSSH.
+//! Measures a plan without changes, compared with querying the same servers by parallel OpenSSH.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::table::{median, provider_name};
 use crate::terraform::Terraform;
 use crate::{Arguments, print_and_flush, terraform_variables};
 
-/// Each cluster needs ports of its own, so every host has a public address.
+/// Starts the lab for the plan benchmark. Each cluster needs its own ports, so every host has a public address.
 fn lab() -> Result<Lab> {
     let c1 = HostSpec::new("c1", "C", [192, 168, 7, 31]).one_to_one([203, 0, 113, 31]);
     LabSpec::standard("bench")
@@ -33,11 +33,11 @@ pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()
         }
         providers.push(provider);
     }
-    let look = |host: &str| InstallScript {
+    let probe = |host: &str| InstallScript {
         host: host.to_owned(),
         script: include_str!("look.sh").to_owned(),
     };
-    let looks: Vec<InstallScript> = lab.hosts().into_iter().map(look).collect();
+    let looks: Vec<InstallScript> = lab.hosts().into_iter().map(probe).collect();
     print_and_flush(&format!(
         "a plan without changes: {} members in {clusters} clusters; seconds\n{:>8}  {:<14} {:>8} {:>8} {:>8} {:>10} {:>12} {:>8}\n",
         clusters * looks.len(),
@@ -70,7 +70,8 @@ pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()
                     format!("{:.0}", providers[one].peak_plan_memory_mb()?),
                 ),
             };
-            // The round trips that are waited for one after the other are the time that the distance adds, divided by it.
+            // The round trips that are waited for one after the other are the time that the distance adds, divided by
+            // it.
             let round_trips = |(near, before): &(f64, Vec<f64>)| {
                 format!("{:.1}", (medians[index] - before[index]) * 1000.0 / (rtt - near))
             };

@@ -1,4 +1,4 @@
-//! The measurements, as lines to read.
+//! Formats the measurements as a table.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::PROVIDER_BINARY;
 
-/// The times of each way at one round-trip time, in the order in which they were measured.
+/// The durations of each method at one round-trip time, in the order in which they were measured.
 #[derive(Default)]
 pub(crate) struct Times {
     /// The files pushed by parallel OpenSSH.
@@ -17,7 +17,7 @@ pub(crate) struct Times {
     pub provisioners: Vec<Duration>,
 }
 
-/// A row has a number only if there are several providers.
+/// The label of a provider's row. It has a number only if there are several providers.
 pub(crate) fn provider_name(index: usize, count: usize) -> String {
     if count == 1 {
         "provider".to_owned()
@@ -45,13 +45,13 @@ pub(crate) fn render_header(members: usize, etcd: &str, providers: &[PathBuf]) -
 }
 
 impl Times {
-    /// How many times OpenSSH's median the slowest provider's is.
+    /// The median of the slowest provider, divided by that of OpenSSH.
     pub(crate) fn ratio_to_openssh(&self) -> f64 {
         let medians = self.providers.iter().map(|times| median(times));
         medians.fold(0.0, f64::max) / median(&self.openssh)
     }
 
-    /// A line for each way.
+    /// Renders one table row for each method.
     pub(crate) fn render(&self, rtt: f64) -> String {
         let line = |way: &str, times: &[Duration]| {
             let sorted = sorted_seconds(times);

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 const PLAN_ARGUMENTS: [&str; 4] = ["plan", "-detailed-exitcode", "-input=false", "-no-color"];
 
-/// One configuration and its state.
+/// A Terraform working directory with one configuration and its state.
 pub(crate) struct Terraform<'a> {
     lab: &'a Lab,
     program: PathBuf,
@@ -61,7 +61,7 @@ impl<'a> Terraform<'a> {
         self.run(&["init", "-input=false", "-no-color"])
     }
 
-    /// `terraform apply`, without a question.
+    /// Runs `terraform apply -auto-approve`.
     pub(crate) fn apply(&self) -> Result<()> {
         self.run(&["apply", "-auto-approve", "-input=false", "-no-color"])
     }
@@ -87,7 +87,7 @@ impl<'a> Terraform<'a> {
         Ok(fs::copy(from, to).map(drop)?)
     }
 
-    /// Removes the state: the servers were cleared behind Terraform's back.
+    /// Deletes the state, after the servers were cleaned up outside Terraform.
     pub(crate) fn delete_state(&self) -> Result<()> {
         for name in ["terraform.tfstate", "terraform.tfstate.backup"] {
             let file = self.work_dir().join(name);
@@ -98,7 +98,7 @@ impl<'a> Terraform<'a> {
         Ok(())
     }
 
-    /// Writes a file beside the configuration and says where it is.
+    /// Writes a file beside the configuration, and returns its path.
     pub(crate) fn write_file(&self, name: &str, text: &str) -> Result<PathBuf> {
         let file = self.work_dir().join(name);
         fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// Where the unified hierarchy is mounted: `/sys/fs/cgroup`, or below it on machines that have the old one too.
+/// The mount point of the cgroup v2 hierarchy: `/sys/fs/cgroup`, or a directory below it on machines that also have v1.
 pub(crate) fn mount_point() -> Result<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts").context("reading /proc/self/mounts")?;
     let found = mounts.lines().filter_map(|line| {
@@ -20,7 +20,7 @@ pub(crate) fn mount_point() -> Result<PathBuf> {
         .context("no cgroup2 is mounted on this machine; the lab needs it")
 }
 
-/// A cgroup by its folder.
+/// A cgroup, identified by its directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Cgroup(pub(crate) PathBuf);
 
@@ -46,18 +46,18 @@ impl Cgroup {
             .with_context(|| format!("freezing {}", self.0.display()))
     }
 
-    /// The processes in it and below.
+    /// The IDs of the processes in this cgroup and its descendants.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let mut all = Vec::new();
-        for folder in dirs_deepest_first(&self.0) {
-            let text = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+        for dir in dirs_deepest_first(&self.0) {
+            let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             all.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));
         }
         all
     }
 
-    /// Kills everything at once and removes the folders. The kernel refuses to remove one while a killed process is still on its
-    /// way out, hence the patience.
+    /// Kills all processes at once, and removes the cgroup's directories. Retries for a while, since the kernel refuses
+    /// to remove one while a killed process is still exiting.
     pub(crate) fn kill_and_remove(&self) -> Result<()> {
         if !self.exists() {
             return Ok(());
@@ -65,8 +65,8 @@ impl Cgroup {
         let until = Instant::now() + Duration::from_secs(10);
         loop {
             fs::write(self.0.join("cgroup.kill"), "1").ok();
-            for folder in dirs_deepest_first(&self.0) {
-                fs::remove_dir(folder).ok();
+            for dir in dirs_deepest_first(&self.0) {
+                fs::remove_dir(dir).ok();
             }
             if !self.exists() {
                 return Ok(());
@@ -79,14 +79,14 @@ impl Cgroup {
     }
 }
 
-/// The folder and all below it, deepest first.
-fn dirs_deepest_first(folder: &Path) -> Vec<PathBuf> {
+/// The directory and all below it, deepest first.
+fn dirs_deepest_first(dir: &Path) -> Vec<PathBuf> {
     let mut all = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             all.extend(dirs_deepest_first(&entry.path()));
         }
     }
-    all.push(folder.to_path_buf());
+    all.push(dir.to_path_buf());
     all
 }

@@ -1,4 +1,4 @@
-//! Running programs of this machine and taking what they say.
+//! Runs programs of this machine and captures their output.
 
 use std::io::Write;
 use std::path::Path;
@@ -18,7 +18,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Whether it exited with 0.
+    /// Whether the program exited with 0.
     pub fn success(&self) -> bool {
         self.code == 0
     }
@@ -48,8 +48,8 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
         .with_context(|| context.clone())?;
     if let Some(mut stdin) = child.stdin.take() {
         let input = input.to_vec();
-        // A thread of its own, so that a program that speaks before it has read everything can't stop us. A program that doesn't
-        // read its input at all is no error.
+        // A thread of its own, so that a program that speaks before it has read everything can't stop us. A program
+        // that doesn't read its input at all is no error.
         std::thread::spawn(move || stdin.write_all(&input).ok());
     }
     let done = Arc::new(AtomicBool::new(false));
@@ -67,8 +67,9 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
     })
 }
 
-/// A host that shuts down stops all its processes for a moment. nsenter stops itself then (util-linux, `continue_as_child`), outside of the host,
-/// where nothing resumes it. Its child could never be reaped, and the host would never be down.
+/// Sends SIGCONT to the process `program` whenever it is stopped, until `done` is set. A host that shuts down stops all
+/// its processes for a moment. nsenter stops itself then (util-linux, `continue_as_child`), outside of the host, where
+/// nothing resumes it. Its child could never be reaped, and the host would never be down.
 fn resume_if_stopped(program: u32, done: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         while !done.load(Ordering::Relaxed) {
@@ -85,7 +86,7 @@ fn resume_if_stopped(program: u32, done: Arc<AtomicBool>) {
     });
 }
 
-/// Runs `command` and wants exit code 0.
+/// Runs `command` with `input`, and returns its trimmed standard output. Fails unless it exits with 0.
 pub(crate) fn run_checked(command: &mut Command, input: &str) -> Result<String> {
     let output = run(command, input.as_bytes())?;
     output.ok().with_context(|| command_line(command))

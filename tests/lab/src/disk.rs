@@ -1,4 +1,4 @@
-//! A disk that the kernel holds back: a file system of its own on a loop device, and a limit on the writes of the host's processes.
+//! A throttled disk: a separate file system on a loop device, and a limit on the writes of the host's processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,12 @@ use crate::Lab;
 use crate::cgroup::{Cgroup, mount_point};
 use crate::command::run_checked;
 
-/// Where the hierarchy of block devices is on machines that have the old one.
+/// The mount point of the `blkio` hierarchy on machines with cgroup v1.
 const BLKIO_CGROUP_V1: &str = "/sys/fs/cgroup/blkio";
 
 impl Lab {
-    /// Puts a disk of its own at `place`, which takes so many writes in a second. It goes with the host's power.
+    /// Mounts a new disk at `place` on the host, limited to `writes_per_second`. The disk is gone when the host loses
+    /// power.
     ///
     /// # Errors
     /// When the host is off, or this machine has no limits for block devices.
@@ -48,7 +49,7 @@ impl Lab {
     /// Lets the disk that [`Lab::mount_slow_disk`] has put at `place` take another number of writes from now on.
     ///
     /// # Errors
-    /// As there, or when no such disk is at `place`.
+    /// As for [`Lab::mount_slow_disk`], or when no such disk is at `place`.
     pub fn set_disk_write_limit(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
         let machine = self.machine(host)?;
         let number = machine

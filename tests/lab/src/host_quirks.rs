@@ -6,20 +6,22 @@ use crate::Lab;
 
 #[derive(Clone, Copy, Debug)]
 pub enum HostQuirk {
-    /// As CIS has it: SSH forwards nothing, shells log out, `/tmp` runs no programs, and bash is `sh`.
+    /// Hardened as the CIS benchmarks require: SSH forwards nothing, shells log out, `/tmp` runs no programs, and bash
+    /// is `sh`.
     Hardened,
     /// The shell and the small programs are busybox's, as on Alpine.
     Busybox,
     /// systemd can't make mount namespaces, as in LXC without nesting. It lasts until the next boot.
     NoNamespaces,
-    /// As on Flatcar. It lasts until the next boot.
+    /// `/usr` is read-only, as on Flatcar. It lasts until the next boot.
     ReadOnlyUsr,
-    /// A minimal image: no bash, perl, gzip, curl or network tools, and one megabyte in `/tmp`. The limit lasts until the next boot.
+    /// A minimal image: no bash, perl, gzip, curl or network tools, and one megabyte in `/tmp`. The limit lasts until
+    /// the next boot.
     MinimalImage,
 }
 
 impl Lab {
-    /// Changes a host.
+    /// Makes a running host behave as a server with this quirk.
     ///
     /// # Errors
     /// If the host is off.

@@ -1,4 +1,4 @@
-//! The shared Debian root and the SSH key, kept in the cache folder from one run to the next.
+//! The shared Debian root and the SSH key, kept in the cache directory from one run to the next.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ impl System {
     }
 }
 
-/// Builds what hosts with this system boot from, unless it is there. That downloads packages.
+/// Builds the root file system or disk image for hosts with this system, unless it exists. That downloads packages.
 ///
 /// # Errors
 /// Without root or a network.
@@ -65,15 +65,15 @@ pub fn build_root(system: System) -> Result<()> {
     .map(drop)
 }
 
-/// The root that hosts with this system share, made now if it isn't there.
+/// Returns the root file system that hosts with this system share, and builds it if it is missing.
 pub(crate) fn ensure_root(system: System) -> Result<PathBuf> {
-    let folder = cache_dir().join("lab");
+    let dir = cache_dir().join("lab");
     let public_key = private_key_file().with_extension("pub");
     let (release, packages) = system.release_and_packages();
     let named = || -> Result<PathBuf> {
         let key = fs::read_to_string(&public_key).context("reading the lab's public key")?;
         let made_of = fnv1a(&[BUILD_ROOT_SCRIPT, &key, PASSWORD, &packages]);
-        Ok(folder.join(format!("{release}-{made_of:016x}")))
+        Ok(dir.join(format!("{release}-{made_of:016x}")))
     };
     // Another run may be making one for another system, which takes minutes.
     if let Ok(root) = named()
@@ -89,8 +89,8 @@ pub(crate) fn ensure_root(system: System) -> Result<PathBuf> {
             .context("a system without a name")?
             .get_name()
     );
-    fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-    let lock = File::create(folder.join("lock")).context("making the lock of the lab's cache")?;
+    fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+    let lock = File::create(dir.join("lock")).context("making the lock of the lab's cache")?;
     flock(&lock, FlockOperation::LockExclusive).context("waiting for another run that makes a root")?;
     let key = private_key_file();
     if !key.exists() {
@@ -103,7 +103,7 @@ pub(crate) fn ensure_root(system: System) -> Result<PathBuf> {
     }
     let root = named()?;
     if !root.is_dir() {
-        build_root_dir(&folder, &root, &public_key, (release, &packages))?;
+        build_root_dir(&dir, &root, &public_key, (release, &packages))?;
     }
     Ok(root)
 }
@@ -132,9 +132,10 @@ pub(crate) fn ensure_vm_disk(system: System) -> Result<PathBuf> {
     Ok(disk)
 }
 
-/// Builds beside the final name and renames, so that what has that name is whole.
-fn build_root_dir(folder: &Path, root: &Path, public_key: &Path, (release, packages): (&str, &str)) -> Result<()> {
-    let unfinished = folder.join("unfinished");
+/// Builds a root file system under a temporary name and renames it to `root`, so that a directory with that name is
+/// always complete.
+fn build_root_dir(dir: &Path, root: &Path, public_key: &Path, (release, packages): (&str, &str)) -> Result<()> {
+    let unfinished = dir.join("unfinished");
     run_checked(
         Command::new("rm").args(["-rf", "--one-file-system"]).arg(&unfinished),
         "",

@@ -1,4 +1,4 @@
-//! Bringing a lab up and taking it down.
+//! Starts a lab and takes it down.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,9 +17,9 @@ use crate::network::{internet_namespace, remove_network};
 use crate::spec::LabSpec;
 use crate::wan::LinkStates;
 
-/// Where labs keep what they need while they are up, one folder a prefix.
+/// The directory in which running labs keep their files, with one subdirectory for each prefix.
 const RUN_DIR: &str = "/run/etcd-lab";
-/// In the file `owner`: the lab outlives the process that made it.
+/// The contents of the file `owner` for a lab that outlives the process that started it.
 const KEPT_MARKER: &str = "kept";
 
 /// A lab that is up. It is taken down when this is dropped, unless [`Lab::keep`] was called or it was only attached to.
@@ -30,7 +30,7 @@ pub struct Lab {
     take_down_on_drop: bool,
 }
 
-/// The thread that holds the packets, where this process does it itself.
+/// The thread that delays the packets between sites, if this process does that itself.
 struct DelayThread {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<()>,
@@ -83,7 +83,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// A lab that another process brought up and kept.
+    /// Returns a handle to the running lab `prefix`. Dropping the handle leaves the lab up.
     ///
     /// # Errors
     /// When no lab with this prefix is up.
@@ -101,8 +101,8 @@ impl Lab {
         })
     }
 
-    /// Leaves the lab up when this process ends. Where the process itself held the packets (everywhere but in the `lab` program),
-    /// the links are without delay from then on.
+    /// Leaves the lab up when this process ends. Where the process itself delayed the packets (everywhere but in the
+    /// `lab` program), the links are without delay from then on.
     ///
     /// # Errors
     /// When the owner's file can't be written.
@@ -119,7 +119,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Takes the lab `prefix` down, even if another process brought it up. Nothing happens when it isn't up.
+    /// Takes the lab `prefix` down, even if another process started it. Nothing happens when it isn't up.
     ///
     /// # Errors
     /// When processes don't die or namespaces can't be removed.
@@ -148,7 +148,8 @@ impl Lab {
         links.store(&self.dir, &self.spec)
     }
 
-    /// The `lab` program starts a process that outlives it; any other program (a test) does the work in a thread.
+    /// Starts delaying packets. The `lab` program starts a process that outlives it; any other program, such as a test,
+    /// uses a thread.
     fn start_packet_delayer(&mut self) -> Result<()> {
         let namespace = namespace_path(&internet_namespace(&self.spec.prefix));
         let rules = self.dir.join("rules");
@@ -236,21 +237,21 @@ fn take_down(prefix: &str) -> Result<()> {
     Cgroup::for_lab(prefix)?.kill_and_remove()?;
     remove_write_limits(prefix);
     remove_network(prefix)?;
-    let folder = Path::new(RUN_DIR).join(prefix);
-    if folder.exists() {
+    let dir = Path::new(RUN_DIR).join(prefix);
+    if dir.exists() {
         // Not mounted, when an earlier run was killed early. Lazily, as the last process may not be quite gone.
         Command::new("umount")
             .arg("--lazy")
-            .arg(&folder)
+            .arg(&dir)
             .stderr(Stdio::null())
             .status()
             .ok();
-        fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display()))?;
+        fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
     }
     Ok(())
 }
 
-/// A process's number and start time, which tell it from a later one with the same number.
+/// A process's ID and start time, which distinguish it from a later process with the same ID.
 fn process_stamp(process: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name, in parentheses, may have spaces in it; the start time is the 20th field after it.
@@ -258,9 +259,9 @@ fn process_stamp(process: u32) -> Option<String> {
     Some(format!("{process} {start}"))
 }
 
-/// The owner of the lab in this folder, if the lab is still in use.
-fn living_owner(folder: &Path) -> Option<String> {
-    let owner = fs::read_to_string(folder.join("owner")).ok()?;
+/// Describes the owner of the lab in this directory, or returns `None` if the lab is no longer in use.
+fn living_owner(dir: &Path) -> Option<String> {
+    let owner = fs::read_to_string(dir.join("owner")).ok()?;
     if owner == KEPT_MARKER {
         return Some("it was kept".into());
     }
@@ -268,7 +269,8 @@ fn living_owner(folder: &Path) -> Option<String> {
     (process_stamp(process)? == owner).then(|| format!("process {process} runs it"))
 }
 
-/// Each host's systemd watches files, and all of them count as root's: the usual limit is enough for about ten hosts.
+/// Raises the limit on inotify instances. Each host's systemd watches files, and all of them count as root's, so the
+/// usual limit is enough for only about ten hosts.
 fn raise_inotify_limit() -> Result<()> {
     const LIMIT_FILE: &str = "/proc/sys/fs/inotify/max_user_instances";
     const MIN_INSTANCES: u32 = 4096;

@@ -16,7 +16,7 @@ use crate::spec::{HostSpec, Init, Site};
 use crate::vm::Vm;
 
 const BOOT_SCRIPT: &str = include_str!("boot.sh");
-/// A host that needs longer than this to boot is broken, on the busiest machine too.
+/// The longest time that a working host needs to boot, even on the busiest machine.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const PATH_ASSIGNMENT: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -24,7 +24,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) lab_prefix: &'a str,
     pub(crate) spec: &'a HostSpec,
     pub(crate) site: &'a Site,
-    /// `upper` (what the host wrote; outlives a power cut), `work` and `root` of the overlay, and `console.log`.
+    /// The host's directory, with `console.log` and the overlay's `upper`, `work` and `root`. `upper` has what the host
+    /// wrote, and outlives a power cut.
     pub(crate) dir: PathBuf,
     pub(crate) cgroup: Cgroup,
 }
@@ -34,8 +35,8 @@ impl Machine<'_> {
     pub(crate) fn prepare_disk(&self) -> Result<()> {
         let name = &self.spec.name;
         let etc = self.dir.join("upper/etc");
-        for folder in [&etc.join("ssh"), &self.dir.join("work"), &self.dir.join("root")] {
-            fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+        for dir in [&etc.join("ssh"), &self.dir.join("work"), &self.dir.join("root")] {
+            fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
         }
         let id = fs::read_to_string("/proc/sys/kernel/random/uuid")
             .context("making a machine id")?
@@ -64,7 +65,7 @@ impl Machine<'_> {
         self.spec.system.is_vm().then_some(Vm(self))
     }
 
-    /// The host's public key as it was made, type and base64.
+    /// The host's public SSH key, as its type and base64.
     pub(crate) fn host_key(&self) -> Result<String> {
         let file = self.dir.join("upper/etc/ssh/ssh_host_ed25519_key.pub");
         let text = if self.spec.disk.is_some() && self.init_pid().is_some() {
@@ -141,23 +142,24 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Waits until the host has booted, its sshd included; `not` is a process 1 that doesn't count (the one before a reboot).
+    /// Waits until the host has booted, its sshd included; `not` is a process 1 that doesn't count (the one before a
+    /// reboot).
     pub(crate) fn wait_until_up(&self, not: Option<u32>) -> Result<()> {
         if let Some(vm) = self.vm() {
             return vm.wait_until_up();
         }
-        let question = match self.spec.init {
-            // A system that is stuck must not be waited for beyond our own patience.
+        let condition = match self.spec.init {
+            // A system that is stuck must not be waited for beyond our own timeout.
             Init::Systemd => "timeout 5 systemctl is-system-running --wait",
             Init::OpenRc => "ss -Hltn sport = :22 | grep -q . && ! pgrep -x openrc >/dev/null && echo running",
             Init::SshOnly => "ss -Hltn sport = :22 | grep -q . && echo running",
         };
         let until = Instant::now() + BOOT_TIMEOUT;
-        let mut said = String::new();
+        let mut output = String::new();
         while Instant::now() < until {
             if let Some(leader) = self.init_pid().filter(|leader| Some(*leader) != not) {
-                said = run(self.nsenter_command(leader).args(["sh", "-c", question]), b"")?.stdout;
-                match said.trim() {
+                output = run(self.nsenter_command(leader).args(["sh", "-c", condition]), b"")?.stdout;
+                match output.trim() {
                     "running" => return Ok(()),
                     "degraded" => bail!(
                         "{} booted with failed units:\n{}",
@@ -175,12 +177,12 @@ impl Machine<'_> {
         bail!(
             "{} did not come up in {BOOT_TIMEOUT:?} (last said: {}); its console:\n{}",
             self.spec.name,
-            said.trim(),
+            output.trim(),
             tail.join("\n")
         )
     }
 
-    /// The host's process 1, by its number on this machine.
+    /// The PID on this machine of the host's process 1, or `None` if the host has none running.
     pub(crate) fn init_pid(&self) -> Option<u32> {
         self.cgroup.processes().into_iter().find(|process| {
             let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
@@ -194,7 +196,8 @@ impl Machine<'_> {
         })
     }
 
-    /// A command that runs its further words inside the host, as root, with a clean environment and without sshd.
+    /// A command that runs its further arguments inside the host whose process 1 is `leader`: as root, with a clean
+    /// environment, and without sshd.
     pub(crate) fn nsenter_command(&self, leader: u32) -> Command {
         let mut command = Command::new("nsenter");
         command.args([

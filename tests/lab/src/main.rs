@@ -1,4 +1,4 @@
-//! `lab`: a lab by hand, for instance the one that the quickstart was told to keep.
+//! The `lab` command, which operates a lab by hand, such as one that the quickstart has kept.
 
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use etcd_lab::{Delay, Lab, LabSpec, System, build_root, delay_packets, offline, systems_of_tests};
 
-/// Local virtual machines in separate networks behind NAT. Ends of a link are sites (A, B, C) or ctl, where Terraform runs.
+/// Local virtual machines in separate networks behind NAT. Ends of a link are sites (A, B, C) or ctl, where Terraform
+/// runs.
 #[derive(Parser)]
 #[command(name = "lab", version)]
 struct Arguments {
@@ -106,7 +107,8 @@ enum Action {
     Egress { host: String, address: Ipv4Addr },
     /// Give a host another public address.
     SetPublic { host: String, address: Ipv4Addr },
-    /// Run a command in a network namespace that leads nowhere. Fails if anything tried to leave, and prints the addresses.
+    /// Run a command in a network namespace that leads nowhere. Fails if anything tried to leave, and prints the
+    /// addresses.
     Offline {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,

@@ -1,9 +1,9 @@
-//! Parts of this machine that a test needs. None is skipped silently.
+//! Checks for the prerequisites of a test on this machine. No test is skipped silently.
 
 use std::io::Write as _;
 use std::process::Command;
 
-/// Whether a test may go on. `there` says whether this machine has the `part`.
+/// Returns `there`, which is whether this machine has the prerequisite `part`. The test returns early if it is false.
 ///
 /// # Panics
 /// If the part is missing and `TESTS_NEED_ALL` is set, as `tests/run` does. Otherwise the skip is printed.
@@ -20,12 +20,12 @@ pub fn prerequisite(part: &str, there: bool) -> bool {
     there
 }
 
-/// [`prerequisite`] for root's rights.
+/// Whether this process is root. Skips or panics like [`prerequisite`] if it is not.
 pub fn root_privileges() -> bool {
     prerequisite("root", rustix::process::geteuid().is_root())
 }
 
-/// [`prerequisite`] for a program on the PATH.
+/// Whether the program `name` is on the PATH. Skips or panics like [`prerequisite`] if it is not.
 pub fn program(name: &str) -> bool {
     prerequisite(name, Command::new(name).arg("--help").output().is_ok())
 }

@@ -1,7 +1,7 @@
 //! Namespaces, cables, routers and their NAT.
 //!
-//! `inet` is the made-up internet: one router with a cable to each site's router and to the controller. Packets from a cable go into the TUN device
-//! (table 100). Packets from that device use the main table.
+//! `inet` is the simulated internet: one router with a cable to each site's router and to the controller. Packets from
+//! a cable go into the TUN device (table 100). Packets from that device use the main table.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -21,8 +21,8 @@ const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 /// The gateway of a public interface. It is in none of the host's ranges.
 const PUBLIC_GATEWAY: Ipv4Addr = Ipv4Addr::new(172, 31, 1, 1);
 
-/// The name of the namespace of `what` (a host, a router, the controller) in the lab `prefix`. The dots separate labs if one prefix begins with the
-/// other.
+/// The name of the namespace of `what` (a host, a router, the controller) in the lab `prefix`. The dots separate labs
+/// if one prefix begins with the other.
 pub(crate) fn namespace(prefix: &str, what: &str) -> String {
     format!("etcdlab.{prefix}.{what}")
 }
@@ -31,7 +31,7 @@ pub(crate) fn internet_namespace(prefix: &str) -> String {
     namespace(prefix, INTERNET_NAME)
 }
 
-/// Runs `ip` in the namespace, a line a command.
+/// Runs `ip -batch` in the namespace, with one command in each of `lines`.
 fn run_ip_batch(namespace: &str, lines: &str) -> Result<()> {
     run_checked(Command::new("ip").args(["-n", namespace, "-batch", "-"]), lines).map(drop)
 }
@@ -90,7 +90,8 @@ impl LabSpec {
         Ok(())
     }
 
-    /// Sends all packets between sites through the packet holder from now on. Until then table 100 is empty, and the kernel forwards them.
+    /// Sends all packets between sites through the packet delayer from now on. Until then table 100 is empty, and the
+    /// kernel forwards them.
     pub(crate) fn route_through_delayer(&self) -> Result<()> {
         let internet = internet_namespace(&self.prefix);
         let route = format!("route replace default dev {TUN_DEVICE} table 100\n");
@@ -101,7 +102,8 @@ impl LabSpec {
         Ok(())
     }
 
-    /// IPv6 on the same cables. Neighbours know each other by link-local addresses: fe80::1 is the end that is nearer to the internet.
+    /// Adds IPv6 to the lab's existing links. Neighbors use link-local addresses: fe80::1 is the end that is nearer to
+    /// the internet.
     fn build_ipv6(&self) -> Result<()> {
         let internet = internet_namespace(&self.prefix);
         sysctl(&internet, &["net.ipv6.conf.all.forwarding=1"])?;
@@ -147,7 +149,7 @@ impl LabSpec {
         Ok(())
     }
 
-    /// A cable from the internet to `to`, which gets the public address.
+    /// Creates a veth pair from the simulated internet to the namespace `to`, whose `device` gets the public address.
     fn connect_to_internet(&self, to: &str, device: &str, address: Ipv4Addr) -> Result<()> {
         let other = namespace(&self.prefix, to);
         run_ip_batch(
@@ -170,7 +172,8 @@ impl LabSpec {
         let router = router_name(site);
         let space = namespace(&self.prefix, &router);
         sysctl(&space, &["net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=0"])?;
-        // Where br_netfilter is loaded, frames that are only bridged on the LAN would go through NAT too, and hairpin fail.
+        // Where br_netfilter is loaded, frames that are only bridged on the LAN would go through NAT too, and hairpin
+        // fail.
         sysctl(&space, &["net.bridge.bridge-nf-call-iptables=0"]).ok();
         self.connect_to_internet(&router, "wan", site.public)?;
         let (gateway, length) = (site.gateway, site.prefix_length);
@@ -225,7 +228,8 @@ impl LabSpec {
         )
     }
 
-    /// Makes the site's NAT and the internet's routes what this specification says; also after a change of it.
+    /// Sets the site's NAT rules and the internet's routes from this specification. It can be called again after a
+    /// change.
     pub(crate) fn apply_addresses(&self, site: &Site) -> Result<()> {
         let router = router_name(site);
         run_checked(
@@ -302,7 +306,7 @@ impl LabSpec {
             Hairpin::Public => ("", hairpin, String::new()),
             Hairpin::Dropped => ("iifname lan return;\n", String::new(), dropped),
         };
-        // The answer to a hairpin connection must come back through the router, hence the masquerade.
+        // The response to a hairpin connection must come back through the router, hence the masquerade.
         format!(
             "table ip lab\ndelete table ip lab\ntable ip lab {{\n\
              chain incoming {{ type nat hook prerouting priority dstnat;\n{not_from_inside}{incoming}}}\n\
@@ -314,7 +318,8 @@ impl LabSpec {
         )
     }
 
-    /// Makes the router of `to`'s site drop what comes from `from` for a TCP port of `to`. Answers to what `to` dials get through.
+    /// Makes the router of `to`'s site drop what comes from `from` for a TCP port of `to`. Responses to what `to` dials
+    /// get through.
     pub(crate) fn close_port(&self, from: &HostSpec, to: &HostSpec, port: u16) -> Result<()> {
         self.add_drop_rule(from, to, &format!("tcp dport {port}"))
     }
@@ -337,8 +342,8 @@ impl LabSpec {
         run_checked(in_namespace(&router, "nft").args(["-f", "-"]), &rules).map(drop)
     }
 
-    /// Makes the router of the site forget the connections that there are: their packets are dropped without a word, those of new ones
-    /// pass.
+    /// Makes the site's router forget its existing connections: their packets are silently dropped, and those of new
+    /// connections pass.
     pub(crate) fn forget_connections(&self, site: &Site) -> Result<()> {
         let router = namespace(&self.prefix, &router_name(site));
         // Another mark each time: connections that were new after the last one are forgotten too.
@@ -353,7 +358,7 @@ impl LabSpec {
         run_checked(in_namespace(&router, "nft").args(["-f", "-"]), &rules).map(drop)
     }
 
-    /// Makes the router of `to`'s site drop, in silence, whatever comes from `from` in packets of more than so many bytes.
+    /// Makes the router of `to`'s site silently drop packets from `from` that are larger than `bytes`.
     pub(crate) fn drop_large_packets(&self, from: &HostSpec, to: &HostSpec, bytes: u16) -> Result<()> {
         self.add_drop_rule(from, to, &format!("meta length > {bytes}"))
     }
@@ -381,7 +386,8 @@ impl LabSpec {
     }
 }
 
-/// Gives the host `eth1` with its public address and the default route. The router drops foreign sources from both of the host's interfaces.
+/// Gives the host `eth1` with its public address and the default route. The router drops foreign sources from both of
+/// the host's interfaces.
 fn plug_public_interface(router: &str, space: &str, host: &HostSpec, public: Ipv4Addr) -> Result<()> {
     let (name, private) = (&host.name, host.private);
     run_ip_batch(

@@ -1,6 +1,7 @@
 //! A network namespace that leads nowhere, for tests and benchmarks. It records what tries to leave.
 //!
-//! Its default routes end at a TUN device that no process reads. So nothing could leave even without the rules, which drop and record it.
+//! Its default routes end at a TUN device that no process reads. So nothing could leave even without the rules, which
+//! drop and record it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -17,7 +18,8 @@ use crate::command::run_checked;
 const TUN_DEVICE: &str = "nowhere";
 const NFT_TABLE: &str = "inet offline";
 
-/// Moves this thread into a new namespace for good, and runs `work` there. The threads and programs that it starts are there too.
+/// Moves this thread into a new namespace for good, and runs `work` there. The threads and programs that it starts are
+/// there too.
 ///
 /// # Errors
 /// When anything tried to leave: the error has the addresses. Also without root, and when `work` fails.
@@ -26,7 +28,7 @@ pub fn confine<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     run_and_report_escapes(work)
 }
 
-/// [`confine`] for a program that also has to work without root. Then it says that it is not confined.
+/// [`confine`] for a program that also has to work without root. Without root, it prints that it is not confined.
 ///
 /// # Errors
 /// When anything tried to leave, or `work` fails.
@@ -43,7 +45,7 @@ pub fn confine_if_permitted<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     }
 }
 
-/// Whether this thread is in such a namespace.
+/// Whether this thread is in an offline namespace that [`confine`] has made.
 pub(crate) fn is_confined() -> bool {
     let devices = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
     devices
@@ -88,7 +90,8 @@ fn set_up_namespace() -> Result<()> {
     run_checked(Command::new("ip").args(["-batch", "-"]), &lines).map(drop)
 }
 
-/// Tests look up names that don't exist. So queries to the name servers of this `resolv.conf` fail without a record. All else is recorded.
+/// The nftables rules that drop and record all outgoing packets. Tests look up names that don't exist, so queries to
+/// the name servers of this `resolv.conf` fail without a record.
 fn drop_rules(resolv_conf: &str) -> String {
     let mut queries = String::new();
     for line in resolv_conf.lines() {
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
     use crate::needs;
 
-    /// The thread of a test may be the main one, which must keep its network.
+    /// Runs `work` confined, on a new thread. The thread of a test may be the main one, which must keep its network.
     fn run_confined_in_thread(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
         std::thread::spawn(|| confine(work)).join().unwrap()
     }

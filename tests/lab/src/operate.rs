@@ -17,12 +17,12 @@ use crate::spec::{Init, Ipv6Addresses, PublicAccess};
 use crate::wan::{CONTROLLER, CONTROLLER_ADDRESS, Delay, LinkStates};
 use crate::{Lab, LabSpec, Output};
 
-/// Distance and faults of the network. An end of a link is a site's name or [`CONTROLLER`].
+/// Latency and faults of the network. An end of a link is a site's name or [`CONTROLLER`].
 impl Lab {
-    /// Sets what the link between two ends does, in both directions.
+    /// Sets the delay, jitter and loss of the link between two sites, or a site and the controller, in both directions.
     ///
     /// # Errors
-    /// When there is no such end, or the process that holds the packets is gone. The same for all that follow here.
+    /// When there is no such end, or the process that delays the packets is gone. The same for all that follow here.
     pub fn set_link_delay(&self, a: &str, b: &str, delay: Delay) -> Result<()> {
         self.update_link(a, b, |links| {
             links.set(a, b, delay);
@@ -30,12 +30,12 @@ impl Lab {
         })
     }
 
-    /// Sets what the link does in one direction.
+    /// Sets the delay, jitter and loss of a link in one direction.
     pub fn set_link_delay_one_way(&self, from: &str, to: &str, delay: Delay) -> Result<()> {
         self.update_link(from, to, |links| links.set(from, to, delay))
     }
 
-    /// Sets the same between all ends.
+    /// Sets the same delay, jitter and loss on all links between the sites and the controller.
     pub fn set_all_link_delays(&self, delay: Delay) -> Result<()> {
         let ends: Vec<&str> = self
             .spec
@@ -53,7 +53,7 @@ impl Lab {
         })
     }
 
-    /// Lets nothing through any more, in either direction.
+    /// Drops all packets between two sites, or a site and the controller, in both directions.
     pub fn cut_link(&self, a: &str, b: &str) -> Result<()> {
         self.update_link(a, b, |links| {
             links.cut(a, b);
@@ -61,12 +61,12 @@ impl Lab {
         })
     }
 
-    /// Lets nothing through in one direction.
+    /// Drops all packets from the site or controller `from` to `to`.
     pub fn cut_link_one_way(&self, from: &str, to: &str) -> Result<()> {
         self.update_link(from, to, |links| links.cut(from, to))
     }
 
-    /// Makes the link what it was before the cut.
+    /// Restores a link that was cut, with the delay that it had before.
     pub fn heal_link(&self, a: &str, b: &str) -> Result<()> {
         self.update_link(a, b, |links| {
             links.heal(a, b);
@@ -74,7 +74,7 @@ impl Lab {
         })
     }
 
-    /// The links that are not at zero, a line each.
+    /// Describes each link that has a delay or loss, one on each line.
     pub fn describe_links(&self) -> Result<String> {
         LinkStates::load(&self.dir).map(|links| links.describe())
     }
@@ -86,7 +86,8 @@ impl Lab {
         self.update_links(change)
     }
 
-    /// Makes the host go out by `address` (of the made-up internet) instead of the one it is reached at; none undoes it.
+    /// Makes the host's outgoing connections use the public source `address`, instead of the address that it is reached
+    /// at. `None` undoes that.
     pub fn set_egress_address(&mut self, host: &str, address: Option<Ipv4Addr>) -> Result<()> {
         self.change_host(host, |spec| spec.egress = address)
     }
@@ -113,21 +114,21 @@ impl Lab {
         self.update_links(|_| ())
     }
 
-    /// Closes a TCP port of `to` for `from`, as a firewall at the site of `to` does: one direction of one pair, of two sites. Existing connections go
-    /// silent. Answers to connections that `to` opens still get through.
+    /// Closes a TCP port of `to` for `from`, as a firewall at the site of `to` does: one direction of one pair, of two
+    /// sites. Existing connections go silent. Responses on connections that `to` opens still get through.
     pub fn close_port(&self, from: &str, to: &str, port: u16) -> Result<()> {
         let (from, to) = (self.spec.host_named(from)?, self.spec.host_named(to)?);
         self.spec.close_port(from, to, port)
     }
 
-    /// Makes a site's NAT forget its connections, as one does that was restarted, or that saw no packet of them for too long. Both ends
-    /// go on believing in them. Once for each lab: connections that were made after the first time are not forgotten.
+    /// Makes a site's NAT forget its connections, as after a restart or an idle timeout. Both ends still consider them
+    /// open. Once for each lab: connections that were made after the first time are not forgotten.
     pub fn forget_connections(&self, site: &str) -> Result<()> {
         self.spec.forget_connections(self.spec.site_named(site)?)
     }
 
-    /// Drops what `from` sends to `to` in packets of more than so many bytes, without a word to the sender: a tunnel on the way with
-    /// a smaller MTU, and a firewall that lets no ICMP through.
+    /// Silently drops packets from `from` to `to` that are larger than `bytes`. This simulates a tunnel with a smaller
+    /// MTU behind a firewall that blocks ICMP.
     pub fn drop_large_packets(&self, from: &str, to: &str, bytes: u16) -> Result<()> {
         let (from, to) = (self.spec.host_named(from)?, self.spec.host_named(to)?);
         self.spec.drop_large_packets(from, to, bytes)
@@ -144,7 +145,7 @@ impl Lab {
     }
 }
 
-/// Power.
+/// Power and process control of the hosts.
 impl Lab {
     /// Cuts the host's power. The cable goes first: the peers must see silence, not the connections being closed.
     ///
@@ -187,16 +188,16 @@ impl Lab {
         self.power_on_together(&[host])
     }
 
-    /// Puts another machine in the place of one that is off: an empty disk, and another host key. [`Lab::known_hosts_file`] does not
-    /// have it before [`Lab::trust_host_key`].
+    /// Puts another machine in the place of one that is off: an empty disk, and another host key.
+    /// [`Lab::known_hosts_file`] does not have it before [`Lab::trust_host_key`].
     pub fn replace_machine(&self, host: &str) -> Result<()> {
         let machine = self.machine(host)?;
         if machine.is_on() {
             bail!("{host} is on");
         }
-        for folder in ["upper", "work", "root"] {
-            let folder = machine.dir.join(folder);
-            std::fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display()))?;
+        for dir in ["upper", "work", "root"] {
+            let dir = machine.dir.join(dir);
+            std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
         }
         machine.prepare_disk()
     }
@@ -234,7 +235,7 @@ impl Lab {
     }
 }
 
-/// Looking and acting inside, without sshd.
+/// Commands and files on a host, without sshd.
 impl Lab {
     /// Runs a shell script on the host as root.
     ///
@@ -258,7 +259,7 @@ impl Lab {
             .with_context(|| format!("reading {path} on {host}"))
     }
 
-    /// Writes the file, readable by all; its folder is made too.
+    /// Writes a world-readable file on the host, and creates its directory if necessary.
     pub fn write_file(&self, host: &str, path: &str, text: &[u8]) -> Result<()> {
         let mut command = self.command_on(host, "sh")?;
         let script = "mkdir -p -- \"$(dirname -- \"$0\")\" && cat >\"$0\"";
@@ -277,7 +278,7 @@ impl Lab {
         self.exec(host, "systemctl start ssh")?.ok().map(drop)
     }
 
-    /// Ends every open SSH session on the host, and says how many processes that took. sshd itself goes on.
+    /// Kills every open SSH session on the host, and returns the number of killed processes. sshd itself keeps running.
     pub fn kill_ssh_sessions(&self, host: &str) -> Result<usize> {
         let script = "for p in $(pgrep -f '^sshd: '); do tr '\\0' ' ' </proc/$p/cmdline | grep -q listener || { kill -KILL $p && echo $p; }; done";
         Ok(self.exec(host, script)?.stdout.lines().count())
@@ -295,18 +296,19 @@ impl Lab {
     }
 }
 
-/// The way in from outside.
+/// Addresses, keys and SSH, for access from outside the hosts.
 impl Lab {
     pub fn spec(&self) -> &LabSpec {
         &self.spec
     }
 
-    /// The prefix that makes its namespaces and folders unique.
+    /// The prefix that makes this lab's namespaces and directories unique.
     pub fn prefix(&self) -> &str {
         &self.spec.prefix
     }
 
-    /// Puts the calling thread into the controller's network, for good. Threads and processes that it starts are there too.
+    /// Puts the calling thread into the controller's network, for good. Threads and processes that it starts are there
+    /// too.
     ///
     /// # Errors
     /// When the lab is down.
@@ -326,7 +328,7 @@ impl Lab {
         in_namespace(&namespace(&self.spec.prefix, CONTROLLER), program)
     }
 
-    /// The controller's address on the made-up internet.
+    /// The controller's address on the simulated internet.
     pub fn controller_address(&self) -> Ipv4Addr {
         CONTROLLER_ADDRESS
     }
@@ -422,7 +424,7 @@ impl Lab {
         run(self.ssh_command(user, host)?.arg(script), b"")
     }
 
-    /// A line a host: on or off, and how it is reached.
+    /// Describes the lab, with a line for each host: whether it is on, and how it is reached.
     pub fn describe_status(&self) -> Result<String> {
         let mut text = String::new();
         for host in &self.spec.hosts {

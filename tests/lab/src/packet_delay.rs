@@ -1,8 +1,8 @@
-//! Distance: holds every packet of the made-up internet for the time that its link takes.
+//! Simulates latency: delays every packet of the simulated internet for the time that its link takes.
 //!
-//! The internet's router sends what it forwards into a TUN device; this reads it there, waits, and writes it back, upon which
-//! the kernel routes it on. It is told what to do by a file (see [`crate::wan`]) and writes the generation that it follows to
-//! `<file>.seen`. No packet arrives here before a lab first sets or cuts a link.
+//! The internet's router sends what it forwards into a TUN device; this reads it there, waits, and writes it back, upon
+//! which the kernel routes it on. It reads its rules from a file (see [`crate::wan`]) and writes the generation that it
+//! follows to `<file>.seen`. No packet arrives here before a lab first sets or cuts a link.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -23,16 +23,17 @@ use crate::wan::Delay;
 
 /// The TUN device's name in the internet's namespace.
 pub(crate) const TUN_DEVICE: &str = "wan0";
-/// How often the rules are looked at.
+/// How often the rules file is checked for changes.
 const RULES_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Source and destination.
+/// The source and destination addresses of a packet.
 pub(crate) type AddressPair = (IpAddr, IpAddr);
 
 /// A packet with the time when it is due; the number keeps packets of the same time in order.
 type DelayedPacket = Reverse<(Instant, u64, Vec<u8>)>;
 
-/// Holds packets until `stop` is set. The calling thread is moved into the network namespace at `namespace`, for good.
+/// Delays packets according to the file `rules` until `stop` is set. The calling thread is moved into the network
+/// namespace at `namespace`, for good.
 ///
 /// # Errors
 /// When the namespace or its TUN device can't be opened, or reading from the device fails.
@@ -142,7 +143,7 @@ impl LinkScheduler {
         std::fs::write(rules.with_extension("seen"), generation.to_string()).ok();
     }
 
-    /// When a packet that arrives now has to leave; none when it is lost.
+    /// The time at which a packet that arrives `now` has to leave, or `None` if it is lost.
     fn due_time(&mut self, pair: AddressPair, now: Instant) -> Option<Instant> {
         let Some(delay) = self.delays.get(&pair) else {
             return Some(now);
@@ -168,7 +169,7 @@ impl Default for XorShiftRng {
 }
 
 impl XorShiftRng {
-    /// A number in 0..1.
+    /// The next random number in 0..1.
     fn next_fraction(&mut self) -> f64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -199,8 +200,8 @@ mod tun {
     /// `_IOW('T', 202, int)`.
     const TUNSETIFF: Opcode = 0x4004_54CA;
 
-    // SAFETY: the opcode takes a pointer to a `struct ifreq`, which `IfReq` is by layout and size (40 bytes), and it outlives
-    // the call.
+    // SAFETY: the opcode takes a pointer to a `struct ifreq`, which `IfReq` is by layout and size (40 bytes), and it
+    // outlives the call.
     unsafe impl Ioctl for IfReq {
         type Output = ();
         const IS_MUTATING: bool = true;

@@ -1,6 +1,7 @@
 //! Which systems a run of acceptance tests boots, so that their roots can be built while there is a network.
 //!
-//! The sources say it: a test boots each `System::…` that it names, itself or through other items of its file.
+//! They are read from the sources: a test boots each `System::…` that it names, itself or through other items of its
+//! file.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +37,7 @@ impl Item {
     }
 }
 
-/// It relies on rustfmt: an item ends at a line that is not indented.
+/// Splits Rust source into its top-level items. It relies on rustfmt: an item ends at a line that is not indented.
 fn parse_items(source: &str) -> Vec<Item> {
     let (mut all, mut item) = (Vec::new(), Item::default());
     for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
@@ -68,10 +69,10 @@ fn systems_of(test: &Item, all: &[Item]) -> Vec<System> {
     systems
 }
 
-/// The items of each file below `folder`, with the beginning of the names of its tests.
-fn items_by_module(folder: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
+/// The items of each file below a directory, with the module path that begins the names of its tests.
+fn items_by_module(dir: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
     let mut all = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
+    for entry in fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
         let file = entry?.path();
         let inner = match file.file_stem().unwrap_or_default().to_string_lossy().as_ref() {
             "mod" | "main" => path.to_owned(),
@@ -86,7 +87,7 @@ fn items_by_module(folder: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>
     Ok(all)
 }
 
-/// Whether a test program with these arguments runs that test.
+/// Whether a test program with these arguments runs the test `name`.
 fn arguments_select_test(arguments: &[String], name: &str, is_ignored: bool) -> bool {
     let has = |option: &str| arguments.iter().any(|argument| argument == option);
     let (mut filters, mut skipped) = (Vec::new(), Vec::new());
@@ -106,20 +107,23 @@ fn arguments_select_test(arguments: &[String], name: &str, is_ignored: bool) -> 
         && !skipped.iter().any(fits)
 }
 
-/// The systems of the tests in `folder` that a test program with these `arguments` runs. The default system is always among them.
+/// The systems of the tests in a directory that a test program with these `arguments` runs. The default system is
+/// always among them.
 ///
 /// # Errors
 /// When the sources can't be read.
-pub fn systems_of_tests(folder: &Path, arguments: &[String]) -> Result<Vec<System>> {
-    let mut wanted = vec![System::default()];
-    for (path, all) in items_by_module(folder, "")? {
+pub fn systems_of_tests(dir: &Path, arguments: &[String]) -> Result<Vec<System>> {
+    let mut desired = vec![System::default()];
+    for (path, all) in items_by_module(dir, "")? {
         for test in all.iter().filter(|item| item.has_line("#[test]")) {
             if arguments_select_test(arguments, &format!("{path}{}", test.name), test.has_line("#[ignore")) {
-                wanted.extend(systems_of(test, &all));
+                desired.extend(systems_of(test, &all));
             }
         }
     }
-    let each_once = System::value_variants().iter().filter(|system| wanted.contains(system));
+    let each_once = System::value_variants()
+        .iter()
+        .filter(|system| desired.contains(system));
     Ok(each_once.copied().collect())
 }
 
@@ -153,7 +157,8 @@ mod tests {
         );
     }
 
-    /// Otherwise a test would pass only where an earlier run has left its root.
+    /// A system that the search does not find gets no root, so its test would pass only where an earlier run has left
+    /// one.
     #[test]
     fn each_named_system_is_reachable_from_a_test_of_its_file() {
         for (path, all) in items_by_module(Path::new(ACCEPTANCE_DIR), "").unwrap() {

@@ -21,7 +21,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// A site `name` whose router has the private address `gateway` in a range of `prefix_length` bits and the address `public`.
+    /// A site `name` whose router has the private address `gateway` in a range of `prefix_length` bits and the address
+    /// `public`.
     pub fn new(name: &str, gateway: impl Into<Ipv4Addr>, prefix_length: u8, public: impl Into<Ipv4Addr>) -> Self {
         Self {
             name: name.into(),
@@ -36,11 +37,12 @@ impl Site {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PublicAccess {
     None,
-    /// By an address of its own that the router translates one to one.
+    /// The host has its own public address, which the router translates one to one.
     OneToOne(Ipv4Addr),
-    /// By an address on a second interface, which has the default route. The site drops packets with another source on both interfaces.
+    /// The host has a public address on a second interface, which has the default route. The site drops packets with
+    /// another source on both interfaces.
     OnInterface(Ipv4Addr),
-    /// By ports of the router's public address: pairs of public and private port.
+    /// The router forwards ports of its own public address to the host: pairs of public and private port.
     Forwarded(Vec<(u16, u16)>),
 }
 
@@ -64,7 +66,8 @@ pub enum System {
     Debian13,
     /// Debian 13 with its core utilities in Rust, version 0.0.30.
     Debian13Uutils,
-    /// Debian's next release as it is today, with sudo and the core utilities in Rust, as Ubuntu has them from 25.10 on.
+    /// Debian's next release as it is today, with sudo and the core utilities in Rust, as Ubuntu has them from 25.10
+    /// on.
     DebianNext,
     /// Debian 12 with cloud-init, which writes `/etc/hosts` at each boot.
     CloudInit,
@@ -72,7 +75,7 @@ pub enum System {
     OpenRc,
     /// Debian 12 in a virtual machine, with its own kernel and disk.
     Vm,
-    /// The same with SELinux enforcing.
+    /// A Debian 12 virtual machine with SELinux enforcing.
     VmWithSelinux,
 }
 
@@ -85,7 +88,7 @@ impl System {
 /// The file system of a host's own disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileSystem {
-    /// It flushes a file that is renamed over another one, which hides some missing syncs.
+    /// ext4 flushes a file that is renamed over another one, which hides some missing syncs.
     Ext4,
     Xfs,
 }
@@ -93,29 +96,31 @@ pub enum FileSystem {
 /// How a site treats packets from inside to one of its own public addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hairpin {
-    /// They arrive, and seem to come from the router.
+    /// Hairpin packets arrive, with the router's address as their source.
     #[default]
     Router,
-    /// They arrive, and seem to come from the sender's public address, as in many clouds.
+    /// Hairpin packets arrive, with the sender's public address as their source, as in many clouds.
     Public,
-    /// They don't arrive, as behind many routers of homes and offices.
+    /// Hairpin packets are dropped, as by many routers of homes and offices.
     Dropped,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HostSpec {
-    /// Its name, also its hostname.
+    /// The host's name in the lab, which is also its hostname.
     pub name: String,
     pub site: String,
     pub private: Ipv4Addr,
-    /// How it is reached from outside.
+    /// How the host is reached from outside its site.
     pub public: PublicAccess,
     pub init: Init,
-    /// The address that it goes out by, where that is not the one it is reached at.
+    /// The source address of the host's outgoing connections, if it differs from the address that the host is reached
+    /// at.
     pub egress: Option<Ipv4Addr>,
     #[serde(default)]
     pub system: System,
-    /// With a disk of its own, a power cut loses what the host has not synced. Without one, it loses nothing.
+    /// The file system of the host's own disk, on which a power cut loses what was not synced. With `None`, a power cut
+    /// loses nothing.
     #[serde(default)]
     pub disk: Option<FileSystem>,
 }
@@ -135,25 +140,26 @@ impl HostSpec {
         }
     }
 
-    /// Gives it a public address of its own.
+    /// Gives the host its own public address, which the router translates one to one.
     pub fn one_to_one(mut self, public: impl Into<Ipv4Addr>) -> Self {
         self.public = PublicAccess::OneToOne(public.into());
         self
     }
 
-    /// Forwards `(public, private)` ports of the router's address to it.
+    /// Forwards `(public, private)` ports of the router's address to the host.
     pub fn forwarded(mut self, ports: &[(u16, u16)]) -> Self {
         self.public = PublicAccess::Forwarded(ports.to_vec());
         self
     }
 
-    /// Runs sshd alone, without systemd.
+    /// Makes the host run only sshd, without systemd.
     pub fn ssh_only(mut self) -> Self {
         self.init = Init::SshOnly;
         self
     }
 }
 
+/// The description of a lab, which is also its builder: its sites, hosts and network options.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LabSpec {
     pub(crate) prefix: String,
@@ -167,14 +173,15 @@ pub struct LabSpec {
 /// The addresses that a host has beside its IPv4 ones. There is no NAT between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ipv6Addresses {
-    /// Unique to its site only: every site uses fd00::/64.
+    /// The host's private address, which is unique only within its site: every site uses fd00::/64.
     pub private: Ipv6Addr,
-    /// Reached from everywhere.
+    /// The host's public address, which is reachable from every site.
     pub public: Ipv6Addr,
 }
 
 impl LabSpec {
-    /// Starts with nothing. `prefix` tells labs apart that are up at the same time: small letters, digits and dashes.
+    /// Creates a specification without sites or hosts. `prefix` distinguishes labs that are up at the same time, and
+    /// may have lowercase letters, digits and dashes.
     pub fn new(prefix: &str) -> Self {
         Self {
             prefix: prefix.into(),
@@ -185,8 +192,8 @@ impl LabSpec {
         }
     }
 
-    /// The lab that most tests use, and the quickstart too. Sites A and B both use 10.0.0.0/24, and `a1` and `b1` even have the
-    /// same private address; site C has one public address, of which three ports lead to `c1`.
+    /// The lab that most tests use, and the quickstart too. Sites A and B both use 10.0.0.0/24, and `a1` and `b1` even
+    /// have the same private address; site C has one public address, of which three ports lead to `c1`.
     pub fn standard(prefix: &str) -> Self {
         Self::new(prefix)
             .with_site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
@@ -235,7 +242,8 @@ impl LabSpec {
         hosts.iter().fold(self, |lab, host| lab.with_system(&host.name, system))
     }
 
-    /// Moves the public addresses of these hosts from their routers to an interface `eth1`, as at Hetzner and DigitalOcean.
+    /// Moves the public addresses of these hosts from their routers to an interface `eth1`, as at Hetzner and
+    /// DigitalOcean.
     pub fn with_public_interfaces(mut self, names: &[&str]) -> Self {
         for host in self.hosts.iter_mut().filter(|host| names.contains(&host.name.as_str())) {
             if let PublicAccess::OneToOne(address) = host.public {
@@ -275,7 +283,8 @@ impl LabSpec {
             .then(|| Ipv6Addr::new(0x2001, 0xdb8, number, 0, 0, 0, 0, 0))
     }
 
-    /// The host's IPv6 addresses. They end as its private IPv4 address does, so hosts of two sites may have the same private one.
+    /// The host's IPv6 addresses. They end as its private IPv4 address does, so hosts of two sites may have the same
+    /// private one.
     pub(crate) fn ipv6(&self, host: &HostSpec) -> Option<Ipv6Addresses> {
         let range = self.ipv6_range(self.site_named(&host.site).ok()?)?;
         let number = u128::from(host.private.octets()[3]);
@@ -292,10 +301,11 @@ impl LabSpec {
         self
     }
 
-    /// Brings the lab up and waits until every host answers.
+    /// Starts the lab and waits until every host has booted.
     ///
     /// # Errors
-    /// When this process isn't root, a program is missing, the lab is up already, or a host doesn't come up in 30 seconds.
+    /// When this process isn't root, a program is missing, the lab is up already, or a host doesn't come up in 30
+    /// seconds.
     pub fn start(self) -> Result<Lab> {
         self.validate()?;
         Lab::start(self)
@@ -350,7 +360,7 @@ impl LabSpec {
         all
     }
 
-    /// The same with those of IPv6.
+    /// Every public IPv4 and IPv6 address that packets of `site` may come from or go to.
     pub(crate) fn site_addresses(&self, site: &Site) -> Vec<IpAddr> {
         let hosts = self.hosts.iter().filter(|host| host.site == site.name);
         let six = hosts.filter_map(|host| Some(IpAddr::V6(self.ipv6(host)?.public)));

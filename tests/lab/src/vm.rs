@@ -1,4 +1,5 @@
-//! A host that is a virtual machine: qemu, with a kernel and a disk of its own. The lab enters it by SSH from its site's router.
+//! A host that is a virtual machine: qemu, with a kernel and a disk of its own. The lab enters it by SSH from its
+//! site's router.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,11 +15,11 @@ use crate::machine::Machine;
 use crate::network::{TAP_DEVICE, namespace, router_name};
 use crate::spec::System;
 
-/// An emulated machine on a busy computer needs minutes.
+/// How long a virtual machine may take to boot. An emulated one on a busy computer needs minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// A slow machine would write its files long before an apply ends, and no power cut would show a missing sync. So its kernel keeps them in
-/// memory for ten minutes.
+/// The kernel's command line, which keeps written files in memory for ten minutes. Otherwise a slow machine would flush
+/// them long before an apply ends, and no power cut would show a missing sync.
 const KERNEL_COMMAND_LINE: &str = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off cryptomgr.notests \
     systemd.default_timeout_start_sec=600 sysctl.vm.dirty_expire_centisecs=60000 sysctl.vm.dirty_writeback_centisecs=10000";
 
@@ -57,10 +58,10 @@ impl Vm<'_> {
             "",
         )?;
         let mut commands = String::new();
-        for (folder, name, label) in PER_HOST_FILES {
+        for (dir, name, label) in PER_HOST_FILES {
             writeln!(
                 commands,
-                "cd /{folder}\nrm {name}\nwrite {folder}/{name} {name}\nea_set {name} security.selinux system_u:object_r:{label}:s0"
+                "cd /{dir}\nrm {name}\nwrite {dir}/{name} {name}\nea_set {name} security.selinux system_u:object_r:{label}:s0"
             )?;
         }
         let mut debugfs = Command::new("debugfs");
@@ -162,7 +163,8 @@ impl Vm<'_> {
     }
 }
 
-/// `/dev/kvm` alone says little: inside another virtual machine it may exist, and run no guest.
+/// The arguments for qemu that select KVM if it works, and emulation otherwise. `/dev/kvm` alone proves little: inside
+/// another virtual machine it may exist, and run no guest.
 fn qemu_accelerator_arguments() -> [&'static str; 4] {
     let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let can = processor.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");

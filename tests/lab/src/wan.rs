@@ -1,4 +1,4 @@
-//! The state of the links between sites, and the rules file that makes the packet holder follow it.
+//! The state of the links between sites, and the rules file that makes the packet delayer follow it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::packet_delay::AddressPair;
 use crate::spec::LabSpec;
 
-/// The end of a link that is not a site: where Terraform runs.
+/// The name of the controller, where Terraform runs, as an end of a link. Every other end is a site.
 pub const CONTROLLER: &str = "ctl";
 pub(crate) const CONTROLLER_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 pub(crate) const CONTROLLER_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0x100);
@@ -21,7 +21,7 @@ pub(crate) const CONTROLLER_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff
 /// The delay and loss of a link, in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Delay {
-    /// Time one way, in milliseconds.
+    /// The one-way delay, in milliseconds.
     pub ms: f64,
     /// How much more or less than `ms` a packet may take, in milliseconds.
     pub jitter_ms: f64,
@@ -42,18 +42,19 @@ impl Delay {
     }
 }
 
-/// The links that are not at zero, by `FROM>TO`, with a number that grows with every change.
+/// The delays of the links, by `FROM>TO`, with a generation number that grows with every change. A link without an
+/// entry has no delay.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LinkStates {
     generation: u64,
     links: BTreeMap<String, Delay>,
-    /// The delays before a cut, for `heal`.
+    /// The delays that links had before they were cut, which healing restores.
     before_cut: BTreeMap<String, Delay>,
 }
 
 impl LinkStates {
-    pub(crate) fn load(folder: &Path) -> Result<Self> {
-        let text = fs::read_to_string(folder.join("links.json")).context("reading the state of the links")?;
+    pub(crate) fn load(dir: &Path) -> Result<Self> {
+        let text = fs::read_to_string(dir.join("links.json")).context("reading the state of the links")?;
         serde_json::from_str(&text).context("reading the state of the links")
     }
 
@@ -85,27 +86,27 @@ impl LinkStates {
         text
     }
 
-    /// Writes state and rules, and waits until the packet holder follows them.
-    pub(crate) fn store(&mut self, folder: &Path, spec: &LabSpec) -> Result<()> {
+    /// Writes state and rules, and waits until the packet delayer follows them.
+    pub(crate) fn store(&mut self, dir: &Path, spec: &LabSpec) -> Result<()> {
         self.generation += 1;
         let write = |name: &str, text: &str| -> Result<()> {
-            let new = folder.join(format!("{name}.new"));
+            let new = dir.join(format!("{name}.new"));
             fs::write(&new, text)
-                .and_then(|()| fs::rename(&new, folder.join(name)))
+                .and_then(|()| fs::rename(&new, dir.join(name)))
                 .with_context(|| format!("writing {name}"))
         };
-        // The holder costs processor time for each packet, and most labs never delay or cut a link.
+        // The packet delayer costs processor time for each packet, and most labs never delay or cut a link.
         if !self.links.is_empty() {
             spec.route_through_delayer()?;
         }
         write("links.json", &serde_json::to_string(self)?)?;
         write("rules", &self.rules(spec))?;
         let until = Instant::now() + Duration::from_secs(5);
-        while fs::read_to_string(folder.join("rules.seen")).unwrap_or_default() != self.generation.to_string() {
+        while fs::read_to_string(dir.join("rules.seen")).unwrap_or_default() != self.generation.to_string() {
             if Instant::now() > until {
                 bail!(
                     "the process that holds the packets doesn't follow; see wan.log in {}",
-                    folder.display()
+                    dir.display()
                 );
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -113,7 +114,8 @@ impl LinkStates {
         Ok(())
     }
 
-    /// One line for every directed pair of addresses: source, destination, ms, jitter, loss.
+    /// Renders the rules file, with one line for every directed pair of addresses: source, destination, ms, jitter,
+    /// loss.
     fn rules(&self, spec: &LabSpec) -> String {
         let addresses = |end: &str| match spec.sites.iter().find(|site| site.name == end) {
             Some(site) => spec.site_addresses(site),
@@ -143,7 +145,7 @@ fn link_key(from: &str, to: &str) -> String {
     format!("{from}>{to}")
 }
 
-/// Reads what [`LinkStates::rules`] wrote; none when it isn't that.
+/// Parses the generation and the delays that [`LinkStates::rules`] wrote. Returns `None` if the text is malformed.
 pub(crate) fn parse_rules(text: &str) -> Option<(u64, HashMap<AddressPair, Delay>)> {
     let mut lines = text.lines();
     let generation = lines.next()?.strip_prefix("generation ")?.parse().ok()?;

@@ -1,11 +1,12 @@
-//! The lab does what it says. Needs root and what `tests/setup` installs.
+//! Tests of the lab itself. They need root and what `tests/setup` installs.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{CONTROLLER, Delay, FileSystem, Hairpin, HostSpec, Lab, LabSpec, Site};
 
-/// Sends `word` from one host to a port of an address, and says what the other host, by name, heard and from where.
+/// Sends a text from the host `from` to port 2380 of `address`. Returns the output of a listener on the host `to`,
+/// which has the text and its source address.
 fn send_and_capture(lab: &Lab, from: &str, address: &str, to: &str, word: &str) -> Result<String> {
     let mut listener = lab.command_on(to, "timeout")?;
     let listener = listener.args(["5", "nc", "-n", "-v", "-l", "-p", "2380"]);

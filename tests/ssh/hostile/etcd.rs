@@ -1,4 +1,4 @@
-//! Something in the place of etcd that answers badly, behind a real sshd.
+//! A fake etcd that responds badly, behind a real sshd.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -16,7 +16,8 @@ use super::{
 use crate::connect;
 use crate::sshd::Sshd;
 
-/// How long an answer may take. Too much is told from too long by that on a busy machine too.
+/// How long a response may take. It is long enough that a size limit is reached before the timeout, even on a busy
+/// machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn target(port: u16) -> ApiTarget {
@@ -30,7 +31,7 @@ fn target(port: u16) -> ApiTarget {
     }
 }
 
-/// Serves one page for ever.
+/// Starts a server that sends the bad HTTP response `what` to every request, and returns its port.
 fn start_hostile_http_server(what: &str) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("bound").port();
@@ -86,17 +87,17 @@ async fn a_page() {
     let port = start_hostile_http_server(&hostile_behavior());
     let before = reset_peak_and_read_memory();
     let began = Instant::now();
-    // All are asked before any answer is dropped.
+    // All are queried before any response is dropped.
     let asked = (0..hostile_server_count()).map(async |_| {
         let pages = HttpPageClient::new(&host, &target(port)).expect("pages");
         pages.get("/metrics", RESPONSE_TIMEOUT).await
     });
-    let answers = join_all(asked).await;
-    let mut said = answers.iter().map(|answer| match answer {
+    let responses = join_all(asked).await;
+    let mut output = responses.iter().map(|response| match response {
         Ok(text) => format!("a page of {} bytes", text.len()),
         Err(error) => error.to_string(),
     });
-    Cost::measure(began, before, said.next_back().expect("one at least")).print();
+    Cost::measure(began, before, output.next_back().expect("one at least")).print();
 }
 
 #[test]
@@ -114,13 +115,13 @@ fn http_responses_are_bounded_compressed_or_not() {
     }
 }
 
-/// Answers every call with a message that begins so and goes on so.
+/// Starts a server that responds to every gRPC call with the bad message `what`, and returns its port.
 async fn start_hostile_grpc_server(what: &str) -> u16 {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .expect("a port");
     let port = listener.local_addr().expect("bound").port();
-    // A member that says nothing of itself is two bytes, and a structure of a hundred.
+    // A member that has no fields set is two bytes, and a structure of a hundred.
     let members = |bytes: usize| b"\x12\x00".repeat(bytes / 2);
     let message = |length: u32, bytes: Vec<u8>| [&[0], &length.to_be_bytes()[..], &bytes].concat();
     let (first, endless) = match what {
@@ -184,12 +185,12 @@ async fn a_call() {
         let api = MemberApi::connect(&host, &target(port), RESPONSE_TIMEOUT).await?;
         api.members(RESPONSE_TIMEOUT).await
     });
-    let answers = join_all(asked).await;
-    let mut said = answers.iter().map(|answer| match answer {
+    let responses = join_all(asked).await;
+    let mut output = responses.iter().map(|response| match response {
         Ok(members) => format!("a1.main.test: {} members", members.len()),
         Err(error) => error.to_string(),
     });
-    Cost::measure(began, before, said.next_back().expect("one at least")).print();
+    Cost::measure(began, before, output.next_back().expect("one at least")).print();
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Something that speaks SSH badly, before anybody has logged in.
+//! A server that speaks SSH badly, before any login.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
@@ -9,9 +9,10 @@ use terraform_provider_etcd::host::{ConnectOptions, HostKeyPolicy, Target};
 use super::{Cost, cost_of_one_server, hostile_behavior, reset_peak_and_read_memory};
 use crate::hosts;
 
-/// How long a login may take. Too much is told from too long by that on a busy machine too.
+/// How long a login may take. It is long enough that a size limit is reached before the timeout, even on a busy
+/// machine.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(40);
-/// The same where the server keeps within all bounds but this one.
+/// The login timeout for a server that keeps within all size limits, so that only the timeout ends it.
 const SHORT_LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A packet as SSH has it before keys are exchanged: length, padding, type, and what is in it.

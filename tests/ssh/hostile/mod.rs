@@ -1,4 +1,5 @@
-//! Servers that answer badly: too much, too long, or without end. Each is tried in a process of its own, since what it costs is measured there.
+//! Servers that respond badly: with too much, too slowly, or without end. Each is tested in a separate process, whose
+//! memory and time are measured.
 
 mod etcd;
 mod handshake;
@@ -11,13 +12,14 @@ use std::time::{Duration, Instant};
 pub(crate) struct Cost {
     /// How much the memory of the process grew at its highest, in MiB.
     memory_growth_mib: u64,
-    /// How long it took until there was an error.
+    /// How long it took until the client gave an error.
     time_to_error: Duration,
-    /// The error.
+    /// The error that the client gave.
     error: String,
 }
 
-/// The most that a hostile server may cost, in MiB. The whole process is to stay below 100, of which it has some 20 by itself.
+/// The most that a hostile server may cost, in MiB. The whole process is to stay below 100, of which it has some 20 by
+/// itself.
 const MAX_GROWTH_MIB: u64 = 20;
 const MAX_GROWTH_OF_NINE_MIB: u64 = 70;
 
@@ -42,7 +44,7 @@ impl Cost {
     }
 }
 
-/// One line of `/proc/self/status`, in MiB.
+/// The value of the field `line` of `/proc/self/status`, in MiB.
 fn process_memory_mib(line: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let text = status.lines().find_map(|all| all.strip_prefix(line)?.strip_prefix(':'));
@@ -56,7 +58,8 @@ fn reset_peak_and_read_memory() -> u64 {
     process_memory_mib("VmRSS")
 }
 
-/// Runs an ignored test in a process of its own, and returns what it told.
+/// Runs the ignored `test` in a separate process against one server with the behavior `what`. Checks the memory limit,
+/// and returns the cost.
 fn cost_of_one_server(test: &str, what: &str) -> Cost {
     let cost = run_in_subprocess(test, what, 1);
     assert!(
@@ -67,7 +70,7 @@ fn cost_of_one_server(test: &str, what: &str) -> Cost {
     cost
 }
 
-/// The same of nine hostile servers at once: a cluster has no more.
+/// Like [`cost_of_one_server`], with nine hostile servers at once, which is the most that a cluster has.
 fn cost_of_nine_servers(test: &str, what: &str) -> Cost {
     let cost = run_in_subprocess(test, what, 9);
     assert!(
@@ -86,13 +89,13 @@ fn run_in_subprocess(test: &str, what: &str, count: usize) -> Cost {
         .env("HOSTILE_COUNT", count.to_string())
         .output()
         .expect("it runs");
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
+    let output = String::from_utf8_lossy(&ran.stdout).into_owned();
     let errors = String::from_utf8_lossy(&ran.stderr);
     let told = errors
         .lines()
         .find_map(|line| line.split_once("cost "))
         .map(|(_, told)| told);
-    let told = told.unwrap_or_else(|| panic!("{what}: {said}{errors}"));
+    let told = told.unwrap_or_else(|| panic!("{what}: {output}{errors}"));
     let mut words = told.splitn(3, ' ');
     let mut word = || words.next().expect("a word");
     let cost = Cost {
@@ -104,7 +107,7 @@ fn run_in_subprocess(test: &str, what: &str, count: usize) -> Cost {
         "{count} of {what}: {} MiB, {:?}: {}",
         cost.memory_growth_mib, cost.time_to_error, cost.error
     );
-    assert!(ran.status.success(), "{what}: {said}{errors}");
+    assert!(ran.status.success(), "{what}: {output}{errors}");
     cost
 }
 

@@ -1,4 +1,4 @@
-//! Root shells that answer badly, behind a real sshd with a `ForceCommand`.
+//! Root shells that respond badly, behind a real sshd with a `ForceCommand`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
@@ -12,12 +12,13 @@ use super::{
 use crate::connect;
 use crate::sshd::Sshd;
 
-/// How long a script may take whose server floods. Too much is told from too long by that on a busy machine too.
+/// How long a script may take whose server floods. It is long enough that a size limit is reached before the timeout,
+/// even on a busy machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(40);
-/// The same where the server keeps within all bounds but this one.
+/// The script timeout for a server that keeps within all size limits, so that only the timeout ends it.
 const SHORT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Reads the password's line and the frame's header as a shell of ours does, then misbehaves.
+/// A fake root shell that reads the password line and the frame header as the real one does, and then misbehaves.
 const HOSTILE_SHELL_SCRIPT: &str = r#"#!/bin/bash
 read -r password
 read -r magic length nonce mode
@@ -44,8 +45,8 @@ esac
 "#;
 
 fn start_hostile_sshd(kind: &str) -> Sshd {
-    let folder = tempfile::tempdir().expect("a folder").keep();
-    let path = folder.join("hostile");
+    let dir = tempfile::tempdir().expect("a folder").keep();
+    let path = dir.join("hostile");
     std::fs::write(&path, HOSTILE_SHELL_SCRIPT).expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("executable");
     Sshd::start(&format!("ForceCommand {} {kind}", path.display()))

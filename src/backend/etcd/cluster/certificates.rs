@@ -14,10 +14,10 @@ const CERTIFICATES_SCRIPT: Fragment = Fragment::commands(
     &[certificates::REPORT_CERTIFICATES_FUNCTION, DATASTORE_CA_FUNCTIONS],
 );
 
-/// The answer of one server.
+/// The certificates that one server reported, and whether its member runs with them.
 pub(crate) struct ObservedCertificates(Output);
 
-/// Asks all servers at once.
+/// Reads the member certificates and the trusted CAs from all servers of the cluster at once.
 pub(crate) async fn observe_certificates(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -25,37 +25,38 @@ pub(crate) async fn observe_certificates(
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
         .include(CERTIFICATES_SCRIPT);
-    let seen = run_on_each_server(
+    let observed = run_on_each_server(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
         false,
         |_, host| async move { host.run_checked(script).await.map(ObservedCertificates) },
     );
-    seen.await
+    observed.await
 }
 
 impl ObservedCertificates {
-    /// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
-    pub(crate) fn runs_with_cas(&self, authorities: &ClusterCas) -> bool {
+    /// Whether the member, and any k3s on the same server, run with this peer CA and client CA. A CA file counts only
+    /// after the restart that reads it.
+    pub(crate) fn runs_with_cas(&self, cas: &ClusterCas) -> bool {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
-            && certificates::reported_pem(&self.0, "peer-ca") == Some(authorities.peer.trusted_pem())
-            && certificates::reported_pem(&self.0, "client-ca") == Some(authorities.client.trusted_pem())
+            && certificates::reported_pem(&self.0, "peer-ca") == Some(cas.peer.trusted_pem())
+            && certificates::reported_pem(&self.0, "client-ca") == Some(cas.client.trusted_pem())
     }
 
-    pub(crate) fn are_all_signed_by(&self, authorities: &ClusterCas) -> bool {
+    pub(crate) fn are_all_signed_by(&self, cas: &ClusterCas) -> bool {
         [
-            ("peer", &authorities.peer),
-            ("peer-client", &authorities.peer),
-            ("server", &authorities.client),
-            ("operator", &authorities.client),
+            ("peer", &cas.peer),
+            ("peer-client", &cas.peer),
+            ("server", &cas.client),
+            ("operator", &cas.client),
         ]
         .into_iter()
-        .all(|(name, authority)| {
+        .all(|(name, ca)| {
             let leaf = certificates::reported_pem(&self.0, name).and_then(|pem| parse(pem).ok());
-            let issuer = parse(&authority.certificate);
+            let issuer = parse(&ca.certificate);
             matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
         })
     }

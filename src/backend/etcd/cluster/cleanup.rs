@@ -1,4 +1,5 @@
-//! A cluster as its state has it: asked whether it was founded, and taken off its servers.
+//! The cluster as recorded in Terraform's state: checks whether it was bootstrapped, and removes its files from its
+//! servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,17 +19,18 @@ use crate::fleet::links::LinkReconciler;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 
-/// A cluster as its state has it.
+/// A cluster as recorded in Terraform's prior state.
 pub(crate) struct PriorCluster {
-    /// The cluster, with its authorities.
+    /// The cluster's model, including its CAs.
     pub cluster: ClusterModel,
     pub topology: Topology,
-    /// As the state has it. A create ends before its members start.
+    /// The bootstrap phase in the state. It may be outdated, since the cluster's create ends before its members start.
     pub bootstrap_phase: BootstrapPhase,
 }
 
 impl PriorCluster {
-    /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
+    /// Returns whether the cluster was bootstrapped, or `None` if its servers give no evidence. Queries the servers
+    /// unless it is known to be bootstrapped, since another run may have done that.
     pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
         if self.bootstrap_phase == BootstrapPhase::Bootstrapped || session.observations.is_bootstrapped() == Some(true)
@@ -37,11 +39,11 @@ impl PriorCluster {
         }
         let servers = bootstrap_decision_input(&observe_servers(connections, &self.cluster, &self.topology).await);
         is_bootstrapped(self.cluster.token(), &self.cluster.initial_members(), &servers)
-            .inspect(|founded| session.observations.record_bootstrapped(*founded))
+            .inspect(|bootstrapped| session.observations.record_bootstrapped(*bootstrapped))
     }
 }
 
-/// Observes all servers at once.
+/// Observes all servers of the cluster at once.
 async fn observe_servers(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -57,11 +59,11 @@ async fn observe_servers(
     observed.await
 }
 
-/// The servers of a cluster that is in the state.
+/// The backend that removes the files of a cluster in the state from its servers.
 pub(crate) struct ClusterCleanup<'a> {
     pub connections: &'a Connections,
     pub prior: &'a PriorCluster,
-    /// How long a server may take to be reached.
+    /// How long to wait for the connection to a server.
     pub connect_timeout: Duration,
 }
 

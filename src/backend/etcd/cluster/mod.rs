@@ -13,5 +13,5 @@ pub(crate) mod servers;
 pub(crate) mod survivor;
 pub(crate) mod unknown_hosts_entries;
 
-/// How long a server may take to be reached for an observation.
+/// How long to wait for the connection to a server that is to be observed.
 pub(crate) const OBSERVE_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);

@@ -14,37 +14,40 @@ use crate::etcd::certificates::are_all_expired;
 use crate::fleet::members::etcd_client::BorrowedCertificate;
 use crate::host::ClockOffset;
 
-/// The cluster's files on one server, and the view in its hosts file.
+/// The observed state of one server: the cluster's files on it, and the peers' addresses in its hosts file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerObservation {
-    /// For the decision on founding.
+    /// What the server has of the cluster: the input of the bootstrap decision.
     pub contents: ServerContents,
-    /// Data of a previous member of a cluster of this name, which was set aside.
+    /// The directories with moved-aside data of an earlier member of a cluster with this name.
     pub moved_aside_data_dirs: Vec<String>,
-    /// Whether a process of its member runs.
+    /// Whether the server's member has a running process.
     pub member_is_running: bool,
-    /// Whether the adoption of its member has begun, and not ended.
+    /// Whether the adoption of the server's member has begun and is not finished.
     pub adoption_is_unfinished: bool,
-    /// Its clock against ours.
+    /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,
-    /// The kind of machine if it listens for the preflight, or why it does not. `None` if it was not asked to.
+    /// The server's processor type if its preflight listener started, or else why it did not. `None` if no listener was
+    /// requested.
     pub preflight_listener: Option<Result<String, String>>,
-    /// The facts that the scripts of the preflight's checks found.
+    /// What the scripts of the preflight checks measured on the server.
     pub preflight_measurements: ServerMeasurements,
     pub machine: MachineIdentity,
-    /// A certificate to talk to the members with, if it was asked for one.
+    /// The server's client certificate for connecting to the members, if the observation requested it.
     pub borrowed_certificate: Option<BorrowedCertificate>,
-    /// The addresses that the names of the servers have on this one. Other entries of its block keep the name that they have there.
+    /// The addresses in the cluster's block of this server's hosts file, by server name. An entry that belongs to no
+    /// server is keyed by its host name.
     pub peer_addresses: BTreeMap<String, String>,
-    /// Services by which members find each other, and which are stopped.
+    /// The stopped units among those that members need to find each other: SSH links and the DNS lookup timer.
     pub stopped_connectivity_units: Vec<String>,
-    /// Whether its keys for links are to be replaced.
+    /// Whether the server's keys for SSH links are due to be replaced.
     pub link_keys_need_rotation: bool,
-    /// The CAs that its member trusts for peers and for clients, unless they have expired.
+    /// The digests of the peer CAs and of the client CAs that the server's member trusts. Empty for a bundle that has
+    /// expired.
     pub trusted_ca_digests: [BTreeSet<String>; 2],
 }
 
-/// The certificates in a bundle of PEM, each as its digest.
+/// Returns the SHA-256 digest of each certificate in a PEM bundle.
 pub(crate) fn ca_digests(bundle: &str) -> BTreeSet<String> {
     let all = pem::parse_many(bundle).unwrap_or_default();
     all.iter()
@@ -52,7 +55,8 @@ pub(crate) fn ca_digests(bundle: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The same, but none if all have expired. Such CAs are replaced in one step, so the state forgets them before the members do.
+/// Returns the digests of the CAs in a PEM bundle, or an empty set if all have expired. Expired CAs are replaced in one
+/// step, so the state forgets them before the members do.
 pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSet<String> {
     match are_all_expired(bundle, now) {
         true => BTreeSet::new(),
@@ -68,7 +72,7 @@ impl ServerObservation {
         }
     }
 
-    /// The facts that decisions need.
+    /// Returns the part of this observation that the cluster loop decides on.
     pub(crate) fn to_decision_input(&self) -> ObservedClusterServer {
         ObservedClusterServer {
             contents: self.contents.clone(),

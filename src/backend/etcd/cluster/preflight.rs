@@ -1,5 +1,5 @@
-//! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. The next step stops
-//! the listeners, or they time out.
+//! The preflight, which runs before anything is changed: servers listen on their members' ports, dial each other, and
+//! measure their disks. The next step stops the listeners, or they time out.
 
 mod listener_renewal;
 mod output_parsing;
@@ -22,9 +22,9 @@ use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_e
 use crate::host::{Host, Output, PATH_CHECK_FUNCTIONS, RunError, Script};
 use listener_renewal::ListenerRenewals;
 
-/// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.
+/// The timeout for opening a connection, in seconds. It is long enough to resend a lost first packet twice.
 const DIAL_TIMEOUT_SECS: u64 = 5;
-/// How long the end of what listens may take to reach a server: it ends by itself too.
+/// How long to try to reach a server to stop its preflight listener. The listener also exits by itself.
 const STOP_LISTENER_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Preflight<'a> {
@@ -33,16 +33,17 @@ pub(crate) struct Preflight<'a> {
     topology: &'a Topology,
     settings: PreflightModel,
     new_servers: BTreeSet<String>,
-    /// Those whose members run, and are to listen for peers at another port.
+    /// The servers whose running members get a different peer port.
     servers_with_new_peer_port: BTreeSet<String>,
-    /// Those that were asked to listen.
+    /// The servers that are told to start a listener: the new ones, and those with a new peer port.
     listening_servers: BTreeSet<String>,
     nonce: String,
     listener_renewals: ListenerRenewals,
 }
 
 impl<'a> Preflight<'a> {
-    /// Of these servers, with those of the others that they have to do with; and of the new ports of those that are `moved`.
+    /// Creates a preflight that checks the new servers and their connections to and from the others, and the new peer
+    /// ports of existing servers.
     pub(super) fn new(
         connections: &'a Connections,
         cluster: &'a ClusterModel,
@@ -64,7 +65,8 @@ impl<'a> Preflight<'a> {
         }
     }
 
-    /// Appends the scripts of the checks and the listener to the observation of a server. They run at the same time.
+    /// Extends the script that observes a server, so that it also runs the checks and starts the listener, all in
+    /// parallel.
     pub(super) fn add_start_steps(&self, script: Script, server: &str) -> Script {
         let (fresh, moved) = (
             self.new_servers.contains(server),
@@ -106,7 +108,7 @@ impl<'a> Preflight<'a> {
         script.line("wait")
     }
 
-    /// Keeps the listener that [`Self::add_start_steps`] starts on this server alive, until the pairs have been dialled.
+    /// Keeps the listener that [`Self::add_start_steps`] starts on this server alive, until all pairs have been dialed.
     pub(super) fn keep_listener_alive(&self, host: &Host, server: &str) {
         if self.listening_servers.contains(server) && self.needs_listeners() {
             self.listener_renewals
@@ -118,7 +120,7 @@ impl<'a> Preflight<'a> {
         self.settings.tests_peer_ports() && self.topology.servers().len() > 1
     }
 
-    /// Leaves out of what was observed what is not to be looked at.
+    /// Removes the ports in use from the observations if the user has disabled that check.
     pub(super) fn drop_disabled_port_findings(&self, observed: &mut ResultsByServer<ServerObservation>) {
         for observation in observed.values_mut().flatten() {
             if !self.settings.is_check_enabled(PORTS.name) {
@@ -127,7 +129,8 @@ impl<'a> Preflight<'a> {
         }
     }
 
-    /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
+    /// Dials every pair that includes a new server (one without any files of a member) or a new peer port, and returns
+    /// the results together with each server's measurements.
     pub(crate) async fn dial_and_measure(
         &self,
         observed: &ResultsByServer<ServerObservation>,
@@ -200,7 +203,8 @@ impl<'a> Preflight<'a> {
         findings
     }
 
-    /// Asks only servers that others did not reach. So a good preflight has no further round trip.
+    /// Detects the firewall on each server that another one could not reach. A preflight without such failures needs no
+    /// further round trip.
     async fn detect_firewalls(&self, pairs: &[DialedPair], within: Duration) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| {
@@ -212,18 +216,18 @@ impl<'a> Preflight<'a> {
         let script = &Script::new("looking for a firewall")
             .timeout(STOP_LISTENER_TIMEOUT)
             .line(Firewall::DETECT_SCRIPT);
-        let answers = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
+        let responses = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
         })
         .await;
-        answers
+        responses
             .into_iter()
             .filter_map(|(name, output)| Some((name, Firewall::from_output(&output.ok()?)?)))
             .collect()
     }
 
-    /// The servers that `from` connects to, and whether the preflight listens there instead of a running etcd. Connections that can't be tried are
-    /// noted in `pairs`.
+    /// Returns the servers that `from` has to dial, each with `true` if a preflight listener is there instead of a
+    /// running etcd. Adds each pair to `pairs`, with the reason if it can't be tested.
     fn dial_targets(
         &self,
         from: &str,
@@ -277,17 +281,18 @@ impl<'a> Preflight<'a> {
         observed: &ResultsByServer<ServerObservation>,
         findings: &mut PreflightMeasurements,
     ) {
-        let dialled = dialing::parse_dial_results(output, DIAL_TIMEOUT_SECS);
+        let dialed = dialing::parse_dial_results(output, DIAL_TIMEOUT_SECS);
         let times = self.settings.measures_round_trips();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
             let machine = listening.and_then(|seen| seen.preflight_listener.as_ref()?.as_ref().ok());
-            let plain = dialled.get(&pair.to).map(output_parsing::to_connect_attempt);
+            let plain = dialed.get(&pair.to).map(output_parsing::to_connect_attempt);
             network::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
         }
     }
 
-    /// Ends what listens, where nothing else is to be done: also on a server whose observation failed, which may have begun to before.
+    /// Stops the preflight's listeners when no later step will. This includes servers whose observation failed, since
+    /// their listener may have started first.
     pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, within: Duration) {
         self.listener_renewals.stop_all();
         let began = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
@@ -303,7 +308,7 @@ impl<'a> Preflight<'a> {
         let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
         let script = self.add_stop_listener_steps(Script::new("ending the preflight"));
         let script = &script;
-        // Where that fails it ends by itself.
+        // If this fails, the listener exits by itself.
         run_on_each_server(
             self.connections,
             &servers,
@@ -314,7 +319,7 @@ impl<'a> Preflight<'a> {
         .await;
     }
 
-    /// Appends the end of what listens to a script.
+    /// Extends a script so that it stops the server's preflight listener.
     pub(super) fn add_stop_listener_steps(&self, script: Script) -> Script {
         script
             .line(network::STOP_LISTENER_SCRIPT)
@@ -322,7 +327,7 @@ impl<'a> Preflight<'a> {
     }
 }
 
-/// The unit that answers.
+/// Returns the name of the service unit that runs the preflight listener.
 fn listener_unit_name(cluster: &ClusterName) -> String {
     format!("preflight-etcd-{cluster}.service")
 }

@@ -1,4 +1,5 @@
-//! Performs the steps of making or changing a cluster. [`crate::core::reconcile::cluster`] says which and when.
+//! Performs the steps that create or update an etcd cluster. [`crate::core::reconcile::cluster`] decides which steps
+//! run, and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -39,22 +40,22 @@ use crate::fleet::servers::new_paths::NewPathTester;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
 use crate::fleet::servers::server_location;
 
-/// A cluster that is made or changed.
+/// The backend for one create or update of an etcd cluster: performs the steps of the cluster loop on real servers.
 pub(crate) struct ClusterBackend<'a> {
     connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
-    /// The cluster as its state has it.
+    /// The cluster in the prior state, with the means to clean up its servers. `None` for a create.
     prior_cleanup: Option<ClusterCleanup<'a>>,
-    /// The servers that come, or are at another place now.
+    /// The servers that are added to the cluster, or whose location changes.
     new_or_moved_servers: BTreeSet<String>,
-    /// Those whose members are to listen for peers at another port.
+    /// The servers whose members get a different peer port.
     servers_with_new_peer_port: BTreeSet<String>,
     preflight: Preflight<'a>,
     link_reconciler: LinkReconciler<'a>,
-    /// The links that did not come up, once all were made.
+    /// The SSH links that did not come up. Set once all links have been created.
     failed_links: OnceLock<Vec<FailedLink>>,
-    /// The certificates that servers lent when they were last observed.
+    /// The client certificates that were borrowed from the servers during the last observation.
     borrowed_certificates: Mutex<Vec<BorrowedCertificate>>,
     connect_timeout: Duration,
 }
@@ -65,14 +66,14 @@ pub(crate) struct FleetObservations {
 }
 
 fn to_decision_input(servers: &ResultsByServer<ServerObservation>) -> cluster::ObservationsByServer {
-    let seen = servers.iter().map(|(name, outcome)| {
-        let seen = outcome.as_ref().map(ServerObservation::to_decision_input);
-        (name.clone(), seen.map_err(ToString::to_string))
+    let observed = servers.iter().map(|(name, outcome)| {
+        let observed = outcome.as_ref().map(ServerObservation::to_decision_input);
+        (name.clone(), observed.map_err(ToString::to_string))
     });
-    seen.collect()
+    observed.collect()
 }
 
-/// The keys of links are replaced together with the certificate authorities.
+/// Returns `tls.ca_rotation`, which rotates the keys of the SSH links together with the CAs.
 fn ca_rotation(cluster: &ClusterModel) -> Option<&str> {
     cluster.tls.as_ref()?.ca_rotation.as_deref()
 }
@@ -129,7 +130,7 @@ impl<'a> ClusterBackend<'a> {
         }
     }
 
-    /// The change for the loop.
+    /// Describes this create or update as the input of the cluster loop.
     pub(crate) fn cluster_change(&self, is_recovering: bool) -> ClusterChange {
         let prior_state = self.prior_cluster().map(|prior_state| cluster::PriorClusterState {
             servers: prior_state.cluster.servers.keys().cloned().collect(),
@@ -163,23 +164,24 @@ impl<'a> ClusterBackend<'a> {
             .collect()
     }
 
-    /// `None` without TLS.
+    /// Returns the probe that identifies by its peer certificate which member responds at an address. `None` for a new
+    /// cluster, or without TLS.
     fn member_identifier(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentifier<'a>> {
-        let authorities = self.prior_cluster()?.cluster.certificate_authorities.as_ref()?;
+        let cas = self.prior_cluster()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
-        let reached = staying.iter().filter_map(|(name, seen)| {
-            let seen = seen.as_ref().ok()?;
+        let reached = staying.iter().filter_map(|(name, observed)| {
+            let observed = observed.as_ref().ok()?;
             Some((
                 name.clone(),
-                seen.member_is_running && seen.machine.member_name.as_ref() == Some(name),
+                observed.member_is_running && observed.machine.member_name.as_ref() == Some(name),
             ))
         });
         Some(MemberIdentifier {
             connections: self.connections,
             servers: &self.cluster.servers,
             topology,
-            peer_ca_pem: authorities.peer.trusted_pem(),
+            peer_ca_pem: cas.peer.trusted_pem(),
             servers_by_certificate_name: names
                 .map(|name| (topology.domain().stable_name(name), name.to_string()))
                 .collect(),
@@ -187,7 +189,8 @@ impl<'a> ClusterBackend<'a> {
         })
     }
 
-    /// Tries out the servers that come, and leaves nothing there. For a change that begins with something that can't be taken back.
+    /// Runs the preflight on the new servers, and leaves nothing on them. Use it before a change whose first step can't
+    /// be undone.
     pub(crate) async fn preflight_new_servers(&self) -> PreflightReport {
         let look = Backend::observe(self, &BTreeSet::new()).await;
         let findings = Backend::preflight(self, &look, &self.new_or_moved_servers).await;
@@ -199,7 +202,7 @@ impl<'a> ClusterBackend<'a> {
         self.prior_cleanup.as_ref().map(|previous| previous.prior)
     }
 
-    /// These servers as the state has them.
+    /// Returns the named servers as the prior state has them.
     fn prior_server_models(&self, names: &BTreeSet<String>) -> BTreeMap<String, ServerModel> {
         let servers = self.prior_cluster().map(|before| before.cluster.servers.clone());
         let mut servers = servers.unwrap_or_default();
@@ -207,7 +210,7 @@ impl<'a> ClusterBackend<'a> {
         servers
     }
 
-    /// Makes the links, once for a change.
+    /// Creates the SSH links on the first call, and returns those that did not come up.
     async fn create_links_once(&self) -> &[FailedLink] {
         if self.failed_links.get().is_none() {
             let down = self.link_reconciler.reconcile().await;
@@ -216,12 +219,13 @@ impl<'a> ClusterBackend<'a> {
         self.failed_links.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
+    /// yet.
     pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
         self.link_reconciler.close_links_of_removed_servers(remaining).await;
     }
 
-    /// Puts the links back as they were.
+    /// Restores the SSH links of the prior state, if this change has created new ones.
     async fn restore_prior_links(&self) {
         if self.failed_links.get().is_none() {
             return;
@@ -296,15 +300,15 @@ impl EtcdAdmin for ClusterBackend<'_> {
         let Some(before) = self.prior_cluster() else {
             return Ok(None);
         };
-        let lent = self
+        let borrowed = self
             .borrowed_certificates
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let borrow = |lent: Option<BorrowedCertificate>| {
-            EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, lent)
+        let borrow = |borrowed: Option<BorrowedCertificate>| {
+            EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, borrowed)
         };
-        let etcd_client = lent.into_iter().find_map(|lent| borrow(Some(lent)));
+        let etcd_client = borrowed.into_iter().find_map(|borrowed| borrow(Some(borrowed)));
         let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
             return Ok(None);
         };
@@ -339,11 +343,11 @@ impl Backend for ClusterBackend<'_> {
         );
         self.preflight.drop_disabled_port_findings(&mut desired_servers);
         let observed = desired_servers.values().chain(removed_servers.values()).flatten();
-        let lent = observed.filter_map(|seen| seen.borrowed_certificate.clone()).collect();
+        let borrowed = observed.filter_map(|seen| seen.borrowed_certificate.clone()).collect();
         *self
             .borrowed_certificates
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = lent;
+            .unwrap_or_else(PoisonError::into_inner) = borrowed;
         FleetObservations {
             desired_servers,
             removed_servers,
@@ -364,7 +368,7 @@ impl Backend for ClusterBackend<'_> {
         staying: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
         match self.member_identifier(staying) {
-            Some(answering) => answering.find_misdirected_addresses(&self.new_or_moved_servers).await,
+            Some(responding) => responding.find_misdirected_addresses(&self.new_or_moved_servers).await,
             None => BTreeMap::new(),
         }
     }
@@ -384,7 +388,7 @@ impl Backend for ClusterBackend<'_> {
             |name, host| async move {
                 match old_data
                     .get(name)
-                    .and_then(|seen| seen.as_ref().ok()?.contents.member_data_dir.as_ref())
+                    .and_then(|observed| observed.as_ref().ok()?.contents.member_data_dir.as_ref())
                 {
                     Some(data) => has_wal(&host, data).await,
                     None => Ok(false),

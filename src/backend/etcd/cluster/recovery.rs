@@ -1,4 +1,5 @@
-//! Performs the steps of a recovery. [`crate::core::reconcile::recover`] says which and when.
+//! Performs the steps of a recovery from quorum loss. [`crate::core::reconcile::recover`] decides which steps run, and
+//! when.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ const INSPECT_DATA_DIR_SCRIPT: Fragment = Fragment::commands(
 );
 
 impl RecoveryBackend<'_> {
-    /// Each member's status, and what it says of the membership.
+    /// Returns each member's status and its own member list, by server. A part that the member did not return is
+    /// `None`.
     async fn query_members(&self) -> BTreeMap<String, (Option<Status>, Option<LocalMemberList>)> {
         let Ok(etcd_client) =
             &client_with_borrowed_certificate(self.connections, self.prior_cluster, self.topology, QUERY_TIMEOUT * 2)
@@ -43,23 +45,24 @@ impl RecoveryBackend<'_> {
             return BTreeMap::new();
         };
         let servers: Vec<String> = self.prior_cluster.servers.keys().cloned().collect();
-        let answers = &etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
+        let responses = &etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let asked = servers.iter().map(|name| async move {
-            let own = answers.iter().find(|(one, ..)| one == name);
+            let own = responses.iter().find(|(one, ..)| one == name);
             let status = own.map(|(.., status)| status.clone());
             (
                 name.clone(),
                 (
                     status,
-                    local_member_list::query_local_member_list(etcd_client, name, answers).await,
+                    local_member_list::query_local_member_list(etcd_client, name, responses).await,
                 ),
             )
         });
         join_all(asked).await.into_iter().collect()
     }
 
-    /// The voters that the state lacks. There is no login for them, so the survivor dials them at the `addresses` of its hosts file. If no member
-    /// gives a list, each name there counts as a voter.
+    /// Checks whether the voters whose servers the state lacks are alive. The provider has no login for them, so the
+    /// survivor dials them at the `addresses` of its hosts file. If no member returns a member list, each name in that
+    /// file counts as a voter.
     async fn dial_voters_not_in_state(
         &self,
         survivor: &str,
@@ -82,18 +85,19 @@ impl RecoveryBackend<'_> {
             let name = ServerName::parse(name).ok()?.to_string();
             Some(DialTarget { name, address, port })
         });
-        let dialled = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
-        let seen = ports.into_keys().map(|name| match dialled.get(&name) {
+        let dialed = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
+        let observed = ports.into_keys().map(|name| match dialed.get(&name) {
             Some(DialResult::Open(_)) => (name, ObservedServer::LiveVoterNotInState),
             _ => (
                 name,
                 ObservedServer::Unreachable("it is a voting member, and the state does not have its server".to_owned()),
             ),
         });
-        seen.collect()
+        observed.collect()
     }
 
-    /// Observes all servers. `after` is the new cluster's token. The `survivor`, or else any server that knows its peers, dials unknown voters.
+    /// Observes all servers of the old cluster. `after` is the new cluster's token. Voters that the state lacks are
+    /// dialed from the `survivor`, or else from any server that knows its peers' addresses.
     pub(super) async fn observe_servers(
         &self,
         after: &str,
@@ -107,14 +111,15 @@ impl RecoveryBackend<'_> {
             self.connect_timeout,
             false,
             |name, host| async move {
-                // Only this look waits for a first start, and knows the token of a server whose file is damaged.
+                // Only this observation waits for a first start, and knows the token of a server whose token file is
+                // damaged.
                 let observed = observe(&host, topology, name, None).await?;
-                let holding = observed.contents;
+                let contents = observed.contents;
                 let mut member = observe_service::observe_member_service(&host, self.prior_cluster, unit)
                     .await?
                     .member;
-                member.cluster_token = holding.cluster_token;
-                member.has_data &= holding.member_data_dir.is_some();
+                member.cluster_token = contents.cluster_token;
+                member.has_data &= contents.member_data_dir.is_some();
                 let script = Script::new("checking the member's data")
                     .set("cluster", &self.prior_cluster.name)
                     .set("unit", unit);
@@ -128,7 +133,7 @@ impl RecoveryBackend<'_> {
                 Ok((
                     ServerContents {
                         member,
-                        has_recovered_data: holding.member_data_dir.is_some()
+                        has_recovered_data: contents.member_data_dir.is_some()
                             && restore::restored_for_token(&of_data) == Some(after),
                         nested_mount_point: mounts::mount_point_inside_data(&of_data),
                         revision: None,
@@ -140,43 +145,44 @@ impl RecoveryBackend<'_> {
                 ))
             },
         );
-        let (observed, mut answers) = tokio::join!(observed, self.query_members());
-        let ports = answers
+        let (observed, mut responses) = tokio::join!(observed, self.query_members());
+        let ports = responses
             .values()
-            .flat_map(|(_, told)| told)
-            .flat_map(|told| told.voter_peer_ports.clone())
+            .flat_map(|(_, reported)| reported)
+            .flat_map(|reported| reported.voter_peer_ports.clone())
             .collect();
         let dialer = observed.iter().find_map(|(name, seen)| {
             let (_, addresses) = seen.as_ref().ok()?;
             (survivor.map_or(!addresses.is_empty(), |survivor| survivor == name)).then_some((name, addresses))
         });
-        let strangers = match dialer {
+        let other_servers = match dialer {
             Some((name, addresses)) => self.dial_voters_not_in_state(name, ports, addresses).await,
             None => BTreeMap::new(),
         };
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
-                Ok((mut holding, _)) => match &holding.member.start_failure {
-                    // Its data is not lost unless the user says so, and it can't be set aside.
+                Ok((mut contents, _)) => match &contents.member.start_failure {
+                    // Its data is not lost unless the user says so, and it can't be moved aside.
                     Some(StartFailure::DataDiskUnmounted(point)) => {
                         ObservedServer::Unreachable(unmounted_disk::advice(point))
                     }
                     _ => {
-                        let (status, told) = answers.remove(&name).unwrap_or_default();
-                        holding.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
-                        holding.revision = status.map(|status| status.revision);
-                        holding.membership_report = told.map(|told| told.report);
-                        ObservedServer::Reachable(holding)
+                        let (status, reported) = responses.remove(&name).unwrap_or_default();
+                        contents.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
+                        contents.revision = status.map(|status| status.revision);
+                        contents.membership_report = reported.map(|reported| reported.report);
+                        ObservedServer::Reachable(contents)
                     }
                 },
                 Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
             (name, seen)
         });
-        seen.chain(strangers).collect()
+        seen.chain(other_servers).collect()
     }
 
-    /// Stops the members of these servers for good, renames their data, and gives the servers the new `token`. A `record` is written first.
+    /// Stops the members of these servers permanently, moves their data aside, and writes the new `token`, after the
+    /// rollback `record` if there is one. Returns the servers on which that failed.
     pub(super) async fn fence_members(
         &self,
         fenced: &BTreeSet<String>,
@@ -217,27 +223,27 @@ impl RecoveryBackend<'_> {
 impl Backend for RecoveryBackend<'_> {
     type LogReplayProcess = survivor::LogReplayProcess;
 
-    async fn observe(&self, wanted: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
-        self.observe_servers(&wanted.new_token, Some(&wanted.survivor)).await
+    async fn observe(&self, desired: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
+        self.observe_servers(&desired.new_token, Some(&desired.survivor)).await
     }
 
-    async fn fence(&self, wanted: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, ServerFailure> {
-        self.fence_members(fenced, &wanted.new_token, None).await
+    async fn fence(&self, desired: &RecoveryRequest, fenced: &BTreeSet<String>) -> BTreeMap<String, ServerFailure> {
+        self.fence_members(fenced, &desired.new_token, None).await
     }
 
-    async fn replay_survivor_log(&self, wanted: &RecoveryRequest) -> Result<Self::LogReplayProcess, String> {
-        survivor::replay_log(self, wanted).await
+    async fn replay_survivor_log(&self, desired: &RecoveryRequest) -> Result<Self::LogReplayProcess, String> {
+        survivor::replay_log(self, desired).await
     }
 
     async fn rebuild_from_survivor(
         &self,
-        wanted: &RecoveryRequest,
+        desired: &RecoveryRequest,
         reader: Self::LogReplayProcess,
     ) -> Result<(), String> {
-        survivor::rebuild_data(self, wanted, reader).await
+        survivor::rebuild_data(self, desired, reader).await
     }
 
-    async fn wait_until_survivor_leads(&self, wanted: &RecoveryRequest) -> Result<(), String> {
-        survivor::wait_for_leader(self, &wanted.survivor).await
+    async fn wait_until_survivor_leads(&self, desired: &RecoveryRequest) -> Result<(), String> {
+        survivor::wait_for_leader(self, &desired.survivor).await
     }
 }

@@ -10,7 +10,7 @@ use crate::fleet::members::preconnect::PendingTunnel;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
-/// Observes all servers at once, and begins the connections that the refreshes of their members will need.
+/// Observes all servers at once, and starts to open the etcd connections that the refreshes of their members will need.
 pub(crate) async fn observe_for_refresh(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -30,10 +30,10 @@ pub(crate) async fn observe_for_refresh(
                     observe_and_borrow_certificate(&host, topology, name, None, true).await?
                 }
             };
-            let lent = observation.borrowed_certificate.take();
+            let borrowed = observation.borrowed_certificate.take();
             if let Some(opening) = opening.filter(|_| observation.member_is_running) {
                 opening
-                    .connect_in_background(connections, cluster, topology, name, lent)
+                    .connect_in_background(connections, cluster, topology, name, borrowed)
                     .await;
             }
             Ok(observation)

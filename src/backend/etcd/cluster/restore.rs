@@ -1,4 +1,4 @@
-//! Reads the snapshot that a cluster is founded from, and brings it to every server before any permit.
+//! Reads the snapshot that a cluster is bootstrapped from, and uploads it to every server before any permit is written.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,17 +13,19 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
 use crate::store::stores::{FetchedSnapshot, Stores};
 
-/// A snapshot that a cluster is founded from.
+/// The snapshot that a cluster is bootstrapped from, with its restore options.
 pub(crate) struct BootstrapSnapshot {
     snapshot: FetchedSnapshot,
     bump_revision: Option<u64>,
 }
 
 impl BootstrapSnapshot {
-    /// Reads the cluster's snapshot, all of it; `None` if it has none.
+    /// Fetches and verifies the whole snapshot that the cluster's `restore` names. `None` if the cluster has no
+    /// `restore`.
     ///
     /// # Errors
-    /// If it is damaged, cut off, or something else.
+    ///
+    /// If the file is damaged, truncated, or not a snapshot.
     pub(crate) async fn fetch(stores: &Stores, cluster: &ClusterModel) -> Result<Option<Self>, String> {
         let Some(restore) = &cluster.restore else {
             return Ok(None);
@@ -41,7 +43,7 @@ impl BootstrapSnapshot {
         &self.snapshot.snapshot_info
     }
 
-    /// The instructions for restoring that the servers get.
+    /// Returns the instructions that tell each server how to restore this snapshot.
     pub(super) fn restore_instructions(&self, cluster: &ClusterModel, topology: &Topology) -> RestoreInstructions {
         RestoreInstructions {
             token: cluster.token().to_owned(),
@@ -52,7 +54,8 @@ impl BootstrapSnapshot {
         }
     }
 
-    /// Brings the file to all servers at once; where it is already it stays. Returns the servers that it could not be brought to.
+    /// Uploads the snapshot to all servers that lack it, in parallel. Returns the error of each server on which that
+    /// failed.
     pub(super) async fn upload_to_all_servers(
         &self,
         connections: &Connections,
@@ -79,7 +82,7 @@ impl BootstrapSnapshot {
     }
 }
 
-/// Brings a snapshot to [`remote_snapshot_path`] on a server, unless it is there.
+/// Uploads a snapshot to [`remote_snapshot_path`] on a server, unless the file is already there.
 pub(super) async fn upload_snapshot(
     host: &Host,
     cluster: &ClusterName,

@@ -1,4 +1,5 @@
-//! Performs the steps of a rollback. [`crate::core::reconcile::roll_back`] says which and when.
+//! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::roll_back`] decides which steps run, and
+//! when.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,13 +38,14 @@ const RESTORE_BESIDE_DATA_SCRIPT: Fragment = Fragment::commands(
     include_str!("restore_beside.sh"),
     &[MOUNT_FUNCTIONS, RESTORE_DATA_FUNCTION],
 );
-/// No cluster comes near this revision, and a billion more still fits into etcd's.
+/// The upper limit for revisions that servers report. No real cluster comes near it, and a bump of a billion above it
+/// still fits into etcd's revision type.
 const MAX_PLAUSIBLE_REVISION: i64 = 1 << 60;
 
 pub(crate) struct RollbackBackend<'a> {
-    /// The old cluster, with the planned servers at their planned addresses.
+    /// The recovery backend for the old cluster, with the planned servers at their planned addresses.
     pub recovery: RecoveryBackend<'a>,
-    /// The servers that get new addresses, at their old ones.
+    /// The servers whose addresses change, as they are reached at their old addresses.
     pub old_machines: BTreeMap<String, ServerModel>,
     pub planned_topology: &'a Topology,
     pub snapshot: &'a FetchedSnapshot,
@@ -98,7 +100,7 @@ impl RollbackBackend<'_> {
         host.run_checked(script).await.map_err(|error| error.to_string())
     }
 
-    /// The servers whose old machines still have data of the cluster with this token.
+    /// Returns the servers whose old machines still have data of the cluster with this token.
     async fn old_machines_with_data(&self, token: &str) -> BTreeSet<String> {
         let RecoveryBackend {
             connections,
@@ -109,8 +111,8 @@ impl RollbackBackend<'_> {
         let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
         let observed = run_on_each_server(connections, &self.old_machines, connect_timeout, false, look).await;
         let with_data = observed.into_iter().filter_map(|(name, seen)| {
-            let holding = seen.ok()?.contents;
-            (holding.member_data_dir.is_some() && holding.cluster_token.as_deref() == Some(token)).then_some(name)
+            let contents = seen.ok()?.contents;
+            (contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token)).then_some(name)
         });
         with_data.collect()
     }
@@ -143,16 +145,16 @@ impl Backend for RollbackBackend<'_> {
         let mut facts = BTreeMap::new();
         for (name, outcome) in looked {
             match outcome {
-                Ok(mut seen) => {
-                    seen.old_machine_has_data = old_machines.contains(&name);
-                    facts.insert(name, seen);
+                Ok(mut observed) => {
+                    observed.old_machine_has_data = old_machines.contains(&name);
+                    facts.insert(name, observed);
                 }
                 Err(error) => drop(servers.insert(name, ObservedServer::Unreachable(error.to_string()))),
             }
         }
-        for seen in servers.values_mut() {
-            if let ObservedServer::Reachable(holding) = seen {
-                holding.revision = holding.revision.filter(is_plausible_revision);
+        for observed in servers.values_mut() {
+            if let ObservedServer::Reachable(contents) = observed {
+                contents.revision = contents.revision.filter(is_plausible_revision);
             }
         }
         ObservedServers { servers, facts }

@@ -1,5 +1,5 @@
-//! The operations of `etcd_cluster` on its servers: observe, write every server's view, leave permits, clear up. All servers at once, one script
-//! each.
+//! The operations of `etcd_cluster` on its servers: observe, write each server's view of its peers' addresses, write
+//! bootstrap permits, and clean up. Each is one script, run on all servers at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -42,7 +42,7 @@ const OBSERVE_SCRIPT: Fragment = Fragment::commands(
         ports::REPORT_PORTS_FUNCTION,
     ],
 );
-/// Creates `$directory`, the cluster's in `/etc/etcd`.
+/// Creates `$directory`, the cluster's directory in `/etc/etcd`.
 pub(super) const CREATE_CLUSTER_DIR_SCRIPT: &str =
     "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
 const FAIL_IF_BOOTSTRAPPED_SCRIPT: Fragment = Fragment::commands(
@@ -61,9 +61,11 @@ const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     ],
 );
 
-/// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
+/// Observes the cluster's files and data on one server. Changes nothing, except that a `preflight` starts its listener
+/// there.
 ///
 /// # Errors
+///
 /// If the script can't run.
 pub(crate) async fn observe(
     host: &Host,
@@ -74,9 +76,11 @@ pub(crate) async fn observe(
     observe_and_borrow_certificate(host, topology, server, preflight, false).await
 }
 
-/// The same, and lends the certificate with which the members can be talked to.
+/// Observes one server like [`observe`]. With `borrow`, it also reads the server's client certificate for connecting to
+/// the members.
 ///
 /// # Errors
+///
 /// If the script can't run.
 pub(super) async fn observe_and_borrow_certificate(
     host: &Host,
@@ -92,7 +96,8 @@ pub(super) async fn observe_and_borrow_certificate(
     run_observe_script(host, topology, server, preflight, borrow, ports).await
 }
 
-/// The same for a founded cluster, without the search for the processes on its ports. Only a founding depends on those.
+/// Observes a server of a bootstrapped cluster, and borrows its client certificate. Skips the search for processes on
+/// the member's ports, which only a bootstrap needs.
 pub(super) async fn observe_bootstrapped(
     host: &Host,
     topology: &Topology,
@@ -141,7 +146,8 @@ async fn run_observe_script(
     Ok(parse_observation(&output, topology, clock::system_time()))
 }
 
-/// The services by which a server's member finds others, beside its hosts file.
+/// Returns the units that a server's member needs to find its peers, in addition to the hosts file: SSH links and the
+/// DNS lookup timer.
 fn connectivity_units(topology: &Topology, server: &str) -> Vec<String> {
     let mut units = links::unit_names_for_server(topology, LinkTraffic::EtcdPeers, server);
     if look_up::is_needed_on(topology, server) {
@@ -165,7 +171,7 @@ fn parse_observation(output: &Output, topology: &Topology, received: SystemTime)
     }
     let contents = ServerContents {
         cluster_token: output.value("token").map(str::to_owned),
-        // Earlier versions of the provider did not write down for which peer URLs it is.
+        // Earlier versions of the provider did not record which peer URLs a permit is for.
         has_bootstrap_permit: output.value("permit").is_some()
             && output
                 .value("permit-peers")
@@ -197,18 +203,18 @@ fn parse_observation(output: &Output, topology: &Topology, received: SystemTime)
     }
 }
 
-/// The servers in the form that the decision on founding takes.
+/// Converts the observations of the servers to the input of the bootstrap decision.
 pub(crate) fn bootstrap_decision_input(
     observations: &ResultsByServer<ServerObservation>,
 ) -> BTreeMap<String, ObservedServer> {
     observations
         .iter()
         .map(|(name, outcome)| {
-            let seen = match outcome {
+            let observed = match outcome {
                 Ok(observation) => ObservedServer::Reachable(observation.contents.clone()),
                 Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
-            (name.clone(), seen)
+            (name.clone(), observed)
         })
         .collect()
 }
@@ -218,10 +224,13 @@ fn initial_cluster_names(initial_cluster: &str) -> BTreeSet<String> {
     entries.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Writes one server's view into its hosts file and, where it is to found, leaves the permit.
+/// Writes the peers' addresses into one server's hosts file, and the bootstrap permit if there is a `permit`. The
+/// `kept` lines stay in the hosts file too.
 ///
 /// # Errors
-/// If the script fails: the hosts file can't be edited, the disk is full, or another run has founded the cluster meanwhile.
+///
+/// If the script fails: the hosts file can't be edited, the disk is full, or another run has bootstrapped the cluster
+/// in the meantime.
 pub(super) async fn write_view_and_permit(
     host: &Host,
     topology: &Topology,
@@ -235,7 +244,7 @@ pub(super) async fn write_view_and_permit(
     let directory = format!("/etc/etcd/{cluster}");
     let mut script = Script::new("writing the peers' addresses into /etc/hosts");
     if let Some(preflight) = preflight {
-        // Before anything that may fail.
+        // Stop the listener before any step that may fail.
         script = preflight.add_stop_listener_steps(script);
     }
     script = hosts_file::add_write_steps(script, topology, server, kept, |script| {
@@ -250,7 +259,8 @@ pub(super) async fn write_view_and_permit(
     host.run_checked(&script).await.map(drop)
 }
 
-/// Appends the steps that leave the permit to bootstrap, from a snapshot if there is an `order`. The script has `directory`.
+/// Extends a script so that it writes the token and the bootstrap permit. With an `order`, the member will bootstrap
+/// from a snapshot. The script must have set `directory`.
 pub(super) fn add_bootstrap_permit_steps(
     script: Script,
     topology: &Topology,
@@ -261,10 +271,11 @@ pub(super) fn add_bootstrap_permit_steps(
     // Write the token first: a permit must never exist without it.
     let mut script = script
         .write_file(&root_only_file(format!("{directory}/token"), token))
-        // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
+        // A configuration of an earlier bootstrap may name other servers. The member's create writes the one for this
+        // permit.
         .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
     if let Some(order) = order {
-        // Before the permit: a member that is to start with a snapshot's data must never found without.
+        // Before the permit: a member that is to start from a snapshot must never bootstrap without it.
         script = script.write_file(&root_only_file(format!("{directory}/restore"), &order.render()));
     }
     // The peer URLs make the cluster's ID: with others this permit is void.
@@ -272,7 +283,7 @@ pub(super) fn add_bootstrap_permit_steps(
     script.write_file(&root_only_file(format!("{directory}/founding-permit"), &permit))
 }
 
-/// For the script that clears a server.
+/// Returns the value of `members` that selects this policy in the cleanup script.
 fn policy_script_argument(members: LeftoverMemberPolicy) -> &'static str {
     match members {
         LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
@@ -281,9 +292,10 @@ fn policy_script_argument(members: LeftoverMemberPolicy) -> &'static str {
     }
 }
 
-/// Takes away what the cluster has on a server.
+/// Removes the cluster's files from one server. `members` says what happens to a member that is still there.
 ///
 /// # Errors
+///
 /// If the script fails.
 pub(crate) async fn clean_up_server(
     host: &Host,
@@ -315,7 +327,7 @@ pub(super) async fn has_wal(host: &Host, data: &str) -> Result<bool, RunError> {
     Ok(host.run_checked(&script).await?.value("data").is_some())
 }
 
-/// The names of the clusters that have something on a server.
+/// Returns the names of the clusters that have a token file on this server.
 pub(crate) async fn list_cluster_names(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
     let script = Script::new("looking for clusters")
         .timeout(within)
@@ -331,7 +343,8 @@ mod tests {
 
     use crate::host::{ANSWERS, test_shells};
 
-    /// The member's user has made three links to data of others. A folder's name has a link's name as its first line.
+    /// Sets up a server on which the member's user has made three symlinks to other users' data, and a directory whose
+    /// name has a symlink's name as its first line.
     const SYMLINK_ATTACK_SCRIPT: &str = r#"
         cluster=of-a-test ports=
         mkdir -p data/member.before-1 others/main.removed-1 others/member.before-1
@@ -353,12 +366,12 @@ mod tests {
         config_value() { :; }
     "#;
 
-    /// A warning advises the user to delete these folders.
+    /// A warning advises the user to delete the reported directories, so another user must not be able to choose them.
     #[test]
     fn another_users_symlink_is_not_reported_as_moved_aside_data() {
         for shell in test_shells() {
-            let folder = tempfile::tempdir().expect("a folder");
-            let root = folder.path().canonicalize().expect("it is there");
+            let dir = tempfile::tempdir().expect("a folder");
+            let root = dir.path().canonicalize().expect("it is there");
             let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
             let script = [ANSWERS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
             let mut command = Command::new(shell[0]);

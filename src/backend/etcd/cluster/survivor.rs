@@ -1,5 +1,5 @@
-//! How the survivor of a cluster that lost its quorum becomes a cluster of its own: it reads its log to the end, its data is made again, and it
-//! starts and leads.
+//! Turns the survivor of a cluster that lost its quorum into a single-member cluster: it replays its raft log, its data
+//! is rebuilt, and it starts and becomes the leader.
 
 use std::time::Duration;
 
@@ -21,14 +21,13 @@ use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file};
 use crate::fleet::servers::ports;
 use crate::host::{Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
-/// How long the survivor may take to read its log, and how long until its data is made again: it is read and written once.
+/// The timeout for the survivor's log replay, and for the rebuild of its data, which reads and writes all of it once.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(1800);
-/// How long it may take until it leads itself.
+/// How long the survivor may take to become the leader of its new cluster.
 const LEADER_ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// From one look to the next.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a member may take to answer: without a quorum it may not answer at all.
+/// How long to wait for a member's response. Without a quorum it may never respond.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLAY_LOG_SCRIPT: Fragment = Fragment::commands(
     include_str!("catch_up.sh"),
@@ -50,18 +49,18 @@ const SURVIVOR_SETUP_SCRIPT: Fragment = Fragment::commands(
 
 pub(crate) struct RecoveryBackend<'a> {
     pub connections: &'a Connections,
-    /// The cluster as it was.
+    /// The cluster that has lost its quorum, as the prior state has it.
     pub prior_cluster: &'a ClusterModel,
     pub topology: &'a Topology,
-    /// What earlier runs have noted of it.
+    /// What earlier runs recorded about the cluster in Terraform's private state.
     pub private_state: &'a ClusterPrivateState,
-    /// How long a server may take to be reached.
+    /// How long to wait for the connection to a server.
     pub connect_timeout: Duration,
-    /// Set if the survivor's etcd can't raise the revision.
+    /// Set if the survivor's etcd is unable to bump the revision.
     pub revision_was_not_bumped: std::sync::OnceLock<()>,
 }
 
-/// The survivor's process that has read its log.
+/// The survivor's etcd process that has replayed its raft log.
 pub(crate) struct LogReplayProcess {
     host: Host,
     pid: String,
@@ -69,12 +68,12 @@ pub(crate) struct LogReplayProcess {
 
 pub(super) async fn replay_log(
     recovering: &RecoveryBackend<'_>,
-    wanted: &RecoveryRequest,
+    desired: &RecoveryRequest,
 ) -> Result<LogReplayProcess, String> {
-    let name = &wanted.survivor;
+    let name = &desired.survivor;
     let host = recovering.connect(name).await?;
     let script = recovering
-        .data_rebuild_script("replaying the survivor's raft log", &wanted.new_token)
+        .data_rebuild_script("replaying the survivor's raft log", &desired.new_token)
         .include(REPLAY_LOG_SCRIPT);
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
     wait_until_log_is_applied(recovering, &host, name, &output).await?;
@@ -84,20 +83,20 @@ pub(super) async fn replay_log(
 
 pub(super) async fn rebuild_data(
     recovering: &RecoveryBackend<'_>,
-    wanted: &RecoveryRequest,
+    desired: &RecoveryRequest,
     LogReplayProcess { host, pid }: LogReplayProcess,
 ) -> Result<(), String> {
     let token = root_only_file(
         format!("/etc/etcd/{}/token", recovering.prior_cluster.name),
-        &wanted.new_token,
+        &desired.new_token,
     );
     let script = recovering.data_rebuild_script(
         "turning the survivor's data into a single-member cluster",
-        &wanted.new_token,
+        &desired.new_token,
     );
     // The survivor may be behind the lost members, so its revision is raised far past theirs.
     let script = recovering
-        .set_single_member_variables(script, &wanted.survivor, REVISION_BUMP.unsigned_abs())?
+        .set_single_member_variables(script, &desired.survivor, REVISION_BUMP.unsigned_abs())?
         .set("stamp", file_name_timestamp())
         .set("process", pid)
         .include(REBUILD_DATA_SCRIPT)
@@ -114,7 +113,7 @@ impl RecoveryBackend<'_> {
         host.map_err(|error| error.to_string())
     }
 
-    /// Begins a script that makes a member's data for the cluster with this token.
+    /// Starts a script that rebuilds a member's data for the cluster with this token.
     pub(super) fn data_rebuild_script(&self, title: &str, token: &str) -> Script {
         Script::new(title)
             .extend_timeout(REBUILD_TIMEOUT)
@@ -124,7 +123,8 @@ impl RecoveryBackend<'_> {
             .include(SURVIVOR_SETUP_SCRIPT)
     }
 
-    /// Sets what `restore_data` needs for a cluster of this server's member alone.
+    /// Sets the script variables that `restore_data` needs to build a cluster whose only member is the one on server
+    /// `name`.
     pub(super) fn set_single_member_variables(&self, script: Script, name: &str, bump: u64) -> Result<Script, String> {
         let (server, _) = self.topology.find_server(name).map_err(|error| error.to_string())?;
         let url = self.topology.peer_url(server).map_err(|error| error.to_string())?;
@@ -142,7 +142,7 @@ impl RecoveryBackend<'_> {
     }
 }
 
-/// Waits until the member has everything in its database that its log says is committed.
+/// Waits until the member has applied all committed entries of its raft log to its database.
 async fn wait_until_log_is_applied(
     recovering: &RecoveryBackend<'_>,
     host: &Host,
@@ -153,7 +153,7 @@ async fn wait_until_log_is_applied(
     let (Some(committed_index), Some(snapshot_index), Some(port)) =
         (number("committed"), number("from"), number("port"))
     else {
-        // Its data was made by an earlier run.
+        // An earlier run has already rebuilt the data.
         return Ok(());
     };
     let mut log = LogReplayProgress {
@@ -178,7 +178,7 @@ async fn wait_until_log_is_applied(
                 log.applied_index = Metrics::parse(&text).applied_index;
                 heard = Instant::now();
             }
-            // It may look whether its data is whole before it listens.
+            // etcd may check the integrity of its data before it listens.
             Err(error) if heard.elapsed() > LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout) => {
                 return Err(format!(
                     "its member was started to replay its write-ahead log, but does not respond: {error}"

@@ -1,4 +1,4 @@
-//! Names in the hosts files that are of no server of the state. A newer state may have added their members.
+//! Entries in the hosts files that belong to no server in the state. A newer state may have added their members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,8 @@ use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Script;
 use crate::host::hosts_file::{self, BlockEntry};
 
-/// Those of these names that have to stay. The members are asked only if a name is in the cluster's domain, and of no server of `topology`.
+/// Returns those of `names` that must stay in the hosts files, because the cluster may have members with these names.
+/// The members are queried only if a name is in the cluster's domain and belongs to no server of `topology`.
 pub(crate) async fn host_names_to_keep(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -25,21 +26,23 @@ pub(crate) async fn host_names_to_keep(
 ) -> BTreeSet<String> {
     let domain = format!(".{}", topology.domain().as_str());
     let server = |name: &str| ServerName::parse(name.strip_suffix(&domain)?).ok();
-    let mut strangers = names;
-    strangers.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
-    if strangers.is_empty() {
-        return strangers;
+    let mut other_servers = names;
+    other_servers.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
+    if other_servers.is_empty() {
+        return other_servers;
     }
     let survey = match client_with_borrowed_certificate(connections, cluster, topology, OBSERVE_CONNECT_TIMEOUT).await {
         Ok(etcd_client) => survey_for_member(&etcd_client, "", None, topology).await,
         Err(_) => None,
     };
     let list = survey.map(|survey| survey.member_list);
-    strangers.retain(|name| server(name).is_some_and(|server| keeps_hosts_file_entry(server.as_str(), list.as_ref())));
-    strangers
+    other_servers
+        .retain(|name| server(name).is_some_and(|server| keeps_hosts_file_entry(server.as_str(), list.as_ref())));
+    other_servers
 }
 
-/// The lines that stay in the block of each server of `cluster`, beside those of its view.
+/// Returns, for each server of `cluster`, the lines that must stay in its block of the hosts file in addition to those
+/// of its view.
 pub(super) async fn hosts_lines_to_keep(
     connections: &Connections,
     (cluster, topology): (&ClusterModel, &Topology),
@@ -48,12 +51,12 @@ pub(super) async fn hosts_lines_to_keep(
 ) -> BTreeMap<String, Vec<String>> {
     let script = &hosts_file::with_block_marks(Script::new("reading the cluster's names"), topology.cluster_name())
         .line(hosts_file::REPORT_BLOCK_SCRIPT);
-    let told = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
+    let reported = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
     })
     .await;
     let own = topology.servers_by_stable_name();
-    let names = told
+    let names = reported
         .values()
         .flatten()
         .flat_map(BlockEntry::parse_all)
@@ -77,10 +80,15 @@ pub(super) async fn hosts_lines_to_keep(
             .unwrap_or_default();
         Some(format!("{address} {}{name}", line.member_host_name))
     };
-    let reached = told
+    let reached = reported
         .iter()
-        .filter_map(|(server, told)| Some((server, told.as_ref().ok()?)));
+        .filter_map(|(server, reported)| Some((server, reported.as_ref().ok()?)));
     reached
-        .map(|(server, told)| (server.clone(), BlockEntry::parse_all(told).filter_map(render).collect()))
+        .map(|(server, reported)| {
+            (
+                server.clone(),
+                BlockEntry::parse_all(reported).filter_map(render).collect(),
+            )
+        })
         .collect()
 }

@@ -1,5 +1,6 @@
-//! A member is adopted from the service that ran it before: stopped there, started here with the same data, and then known to the
-//! cluster by its name instead of by addresses. One at a time, and never on the way to less than a quorum.
+//! Adopts a member from the service that ran it before: stops that service, starts the provider's with the same data,
+//! and then changes the peer URL from addresses to the member's name. Members are adopted one at a time, and never at
+//! the cost of the quorum.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +22,11 @@ use crate::fleet::servers::parallel::{ServerStepError, root_only_file, run_on_ea
 use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
 
-/// Describes, for errors, the step that makes the member's name its peer URL.
+/// The text that error messages use for the step that changes the member's peer URL to its name.
 const PEER_URL_STEP_DESCRIPTION: &str = "changing the peer URL to the member's name";
-/// How long the other servers may take to dial the member by its name.
+/// How long the other servers may take to dial the member by its name, in seconds.
 const DIAL_TIMEOUT_SECS: u64 = 5;
-/// The exit status of `start.sh`.
+/// The exit status of `start.sh` if the service did not start.
 const START_FAILED_EXIT_CODE: i32 = 3;
 const PREPARE_HANDOVER_SCRIPT: Fragment =
     Fragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
@@ -33,26 +34,27 @@ const HANDOVER_SCRIPT: Fragment =
     Fragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
 impl MemberApply<'_> {
-    /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
-    pub(super) fn adoption_stage(&self, seen: &ObservedMemberServer) -> Option<AdoptionStage> {
+    /// Returns the stage of this member's adoption. `None` if the provider created the member, or the adoption is
+    /// complete.
+    pub(super) fn adoption_stage(&self, observed: &ObservedMemberServer) -> Option<AdoptionStage> {
         self.member.cluster.adopted_from.as_ref()?;
-        if seen.adoption_is_unfinished {
-            return Some(match seen.service {
-                _ if seen.handover.is_reverting => AdoptionStage::RevertingToForeignService,
+        if observed.adoption_is_unfinished {
+            return Some(match observed.service {
+                _ if observed.handover.is_reverting => AdoptionStage::RevertingToForeignService,
                 MemberServiceState::Running => AdoptionStage::UpdatingPeerUrl,
-                _ if seen.foreign_service_is_running() => AdoptionStage::ForeignServiceRunning,
+                _ if observed.foreign_service_is_running() => AdoptionStage::ForeignServiceRunning,
                 _ => AdoptionStage::HandoverBegun,
             });
         }
-        if seen.cluster_token.is_some() {
+        if observed.cluster_token.is_some() {
             return None;
         }
         // A new server may have a service of that name which runs no member of the cluster.
         if !self.exists_in_state {
-            return (seen.foreign_service_is_running() && seen.port_in_use.is_some())
+            return (observed.foreign_service_is_running() && observed.port_in_use.is_some())
                 .then_some(AdoptionStage::NotImported);
         }
-        seen.foreign_service.map(|foreign_service| {
+        observed.foreign_service.map(|foreign_service| {
             if foreign_service.is_running {
                 AdoptionStage::ForeignServiceRunning
             } else {
@@ -61,38 +63,39 @@ impl MemberApply<'_> {
         })
     }
 
-    /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
+    /// Installs the member's files, stops the foreign service, and starts the provider's service with the same data, in
+    /// one script. Returns the observation after that.
     pub(super) async fn adopt_from_foreign_service(
         &self,
         host: &Host,
         survey: Option<&Survey>,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
-        let seen = &self.ensure_binaries_installed(host, seen).await?;
+        let observed = &self.ensure_binaries_installed(host, observed).await?;
         let mut script = self
             .adoption_script("adopting the member from its previous service", &service)
             .timeout(self.time_remaining())
             .set("pki", self.layout.pki_dir().as_str())
             .set("data", self.layout.data_dir().as_str())
             .include(CREATE_USER_AND_DIRS_SCRIPT);
-        // Once the old service is stopped, perhaps no member can answer.
-        let (hosts, old_data) = if self.adoption_stage(seen) == Some(AdoptionStage::ForeignServiceRunning) {
+        // Once the old service is stopped, perhaps no member can respond.
+        let (hosts, old_data) = if self.adoption_stage(observed) == Some(AdoptionStage::ForeignServiceRunning) {
             let survey = survey.ok_or_else(|| self.refusal_error(MemberRefusal::NoQuorum))?;
             (
                 listed_peer_url_hosts(survey),
                 Some(self.check_adoptable_and_get_data_dir(host, survey, &service).await?),
             )
         } else {
-            self.check_handover_settings_match(seen, &service)?;
-            (seen.handover.old_peer_hosts.clone(), None)
+            self.check_handover_settings_match(observed, &service)?;
+            (observed.handover.old_peer_hosts.clone(), None)
         };
-        let mut plan = self.plan_install_with_hosts(seen, &hosts)?;
+        let mut plan = self.plan_install_with_hosts(observed, &hosts)?;
         // Earlier providers recorded no hosts. Their certificates have them.
         if hosts.is_empty() && old_data.is_none() {
             plan.files.retain(|file| !self.layout.is_pki_file(&file.path));
         }
-        script = self.add_config_check_steps(script, &plan, seen)?;
+        script = self.add_config_check_steps(script, &plan, observed)?;
         for file in &plan.files {
             script = file.add_write_steps(script, self.layout);
         }
@@ -115,7 +118,7 @@ impl MemberApply<'_> {
                 },
             )
             .include(START_MEMBER_SCRIPT);
-        let started = self.run_and_observe(host, script, seen).await;
+        let started = self.run_and_observe(host, script, observed).await;
         // A service that has exited or never ran is for the loop to decide on.
         if let Err(MemberApplyError::ScriptFailed(RunError::Failed {
             exit_code: START_FAILED_EXIT_CODE,
@@ -142,15 +145,16 @@ impl MemberApply<'_> {
             .set("way_back", self.revert_record_path())
     }
 
-    /// With another minor version or data directory, the old service could not get its data back.
+    /// Refuses to continue a handover with a different minor version or data directory than it began with: the old
+    /// service could not get its data back.
     fn check_handover_settings_match(
         &self,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         service: &str,
     ) -> Result<(), MemberApplyError> {
         let (setting, value) = match (
-            seen.handover.old_minor_version.or(seen.last_minor_version()),
-            seen.configured_data_dir(),
+            observed.handover.old_minor_version.or(observed.last_minor_version()),
+            observed.configured_data_dir(),
         ) {
             (Some(minor), _) if minor != self.version.major_minor().1 => ("version", format!("a release of 3.{minor}")),
             (_, Some(data)) if data != self.layout.data_dir().as_str() => ("data_dir", format!("{data:?}")),
@@ -174,12 +178,13 @@ impl MemberApply<'_> {
         let token = format!("{}/token", self.layout.etc_dir());
         script
             .write_file(&root_only_file(self.layout.adopted_from_file().to_string(), &note))
-            // The mark before the token: with the token alone it would count as adopted.
+            // Write the marker before the token: with the token alone the member would count as adopted.
             .write_file(&root_only_file(self.layout.adopting_marker().to_string(), service))
             .write_file(&root_only_file(token, self.member.cluster.token()))
     }
 
-    /// The data directory of what runs, if that is the member which was imported and can still be adopted.
+    /// Checks that the foreign service still runs the imported member and that it can be adopted. Returns that member's
+    /// data directory.
     async fn check_adoptable_and_get_data_dir(
         &self,
         host: &Host,
@@ -201,10 +206,11 @@ impl MemberApply<'_> {
                 id(self.member.adopted_member_id())
             )));
         }
-        let wanted = Some(self.layout.data_dir().as_str());
-        let sight = foreign_service::observe_foreign_service(host, &self.member.cluster.name, service, wanted).await?;
+        let desired = Some(self.layout.data_dir().as_str());
+        let observation =
+            foreign_service::observe_foreign_service(host, &self.member.cluster.name, service, desired).await?;
         let server = self.member.cluster.server(&self.member.server)?;
-        let (_, version) = sight
+        let (_, version) = observation
             .adoptable_member(service, server)
             .map_err(|refusal| coded(refusal.reasons, refusal.code))?;
         if version.minor() != self.version.minor() {
@@ -213,14 +219,15 @@ impl MemberApply<'_> {
                 self.version
             )));
         }
-        sight
+        observation
             .data_dir
-            .choose_destination(self.layout.cluster(), wanted)
+            .choose_destination(self.layout.cluster(), desired)
             .map_err(refuse)?;
-        Ok(sight.data_dir.path.unwrap_or_default())
+        Ok(observation.data_dir.path.unwrap_or_default())
     }
 
-    /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
+    /// Changes the member's peer URL to its stable name, after checking that every other server can connect to it by
+    /// that name. Returns whether the URL changed.
     pub(super) async fn set_stable_peer_url(&self, host: &Host, survey: &Survey) -> Result<bool, MemberApplyError> {
         let (Some(own), url) = (own_member_list_entry(survey), self.own_peer_url()?) else {
             return Ok(false);
@@ -247,7 +254,7 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Notes on the server that the member was adopted.
+    /// Removes the markers of an unfinished adoption from the server, so that the member counts as adopted.
     pub(super) async fn finish_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting_marker().as_str())
@@ -264,8 +271,8 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Sees on every server with a member that the name is in its hosts file for as long as etcd may not look there again, and leads to
-    /// the member.
+    /// Checks that every other member's server resolves this member's name correctly and can connect to it. Then waits
+    /// until etcd's cached copies of the hosts files have expired.
     async fn check_peers_can_dial_by_name(&self, survey: &Survey, own: &Member) -> Result<(), MemberApplyError> {
         let refuse = |why: Vec<String>| MemberApplyError::StablePeerUrlNotSet {
             server: self.member.server.clone(),
@@ -294,16 +301,16 @@ impl MemberApply<'_> {
                 let output = host.run_checked(&script).await?;
                 let mut wrong = Vec::new();
                 let changes = targets.as_ref().is_some_and(|target| target.address.dns_name().is_some());
-                let wanted = targets.map(|target| target.address.to_string()).unwrap_or_default();
+                let desired = targets.map(|target| target.address.to_string()).unwrap_or_default();
                 let addresses: Vec<&str> = output.values("address").collect();
-                if addresses.is_empty() || !changes && addresses != [wanted.as_str()] {
+                if addresses.is_empty() || !changes && addresses != [desired.as_str()] {
                     wrong.push(format!(
-                        "on {server} the name {stable} resolves to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
+                        "on {server} the name {stable} resolves to {addresses:?} instead of {desired} (is /etc/hosts first in /etc/nsswitch.conf?)"
                     ));
                 }
                 for outcome in dialing::parse_dial_results(&output, DIAL_TIMEOUT_SECS).values() {
                     if !matches!(outcome, DialResult::Open(_)) {
-                        wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
+                        wrong.push(format!("{server} can't connect to the member at {desired} ({outcome})"));
                     }
                 }
                 Ok((wrong, parse_age(&output)))
@@ -333,7 +340,8 @@ impl MemberApply<'_> {
         waited.map_err(|_| MemberApplyError::Interrupted { is_running: true })
     }
 
-    /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.
+    /// Closes the other members' connections to this member, so that it shows at once whether they can dial it by its
+    /// name.
     async fn force_peers_to_redial(&self, survey: &Survey, own: &Member) {
         let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
@@ -356,7 +364,7 @@ impl MemberApply<'_> {
     }
 }
 
-/// The hosts at which the members dial this one.
+/// Returns the hosts in this member's peer URLs in the member list, at which the other members dial it.
 fn listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
     let urls = own_member_list_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
     urls.filter_map(|url| Some(ListenUrl::parse(url)?.host)).collect()
@@ -368,7 +376,8 @@ mod tests {
 
     use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, test_shells};
 
-    /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
+    /// Sets up a server whose previous etcd user has the ID 65534. Just before the recursive `chown`, that user tries
+    /// to swap an entry of each directory for a symlink.
     const SYMLINK_SWAP_SCRIPT: &str = r#"
         mount -t tmpfs -o mode=755 tmpfs /var/lib
         cd /var/lib
@@ -418,7 +427,7 @@ mod tests {
         ]
         .concat();
         for shell in test_shells() {
-            // The data stays, moves into a folder below, or moves elsewhere.
+            // The data stays, moves into a directory below, or moves elsewhere.
             for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {
                 let mut command = Command::new("unshare");
                 command.args(["--mount", "--propagation", "private"]).args(shell);

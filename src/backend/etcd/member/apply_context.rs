@@ -1,5 +1,6 @@
-//! The context of one create or update of a member. [`MemberApply::run`] in `perform.rs` is the entry. The traits of that file name each
-//! operation of the loop, and call the method that performs it. Those methods are in one file for each subject.
+//! The context of one create or update of a member. [`MemberApply::run`] in `perform.rs` is the entry point. The trait
+//! implementations in that file list each operation of the loop, and call the method that performs it. Those methods
+//! are in one file for each subject.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,49 +24,49 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
 
-/// What the state had of a member before this change.
+/// What Terraform's state had of a member before this change.
 #[derive(Default)]
 pub(crate) struct PriorMember {
     pub ids: Option<ClusterAndMemberId>,
-    /// Its server, if that was reached at another address.
+    /// The member's server as the prior state has it, if it was reached at a different address.
     pub server_at_old_address: Option<ServerModel>,
 }
 
-/// The inputs for bringing a member up.
+/// The inputs and shared state of one create or update of a member.
 pub(crate) struct MemberApply<'a> {
     pub connections: &'a Connections,
     pub decoded: &'a super::DecodedMember,
-    /// This and the next three are the parts of `decoded`.
+    /// The member's model. This field and the next three are the parts of `decoded`.
     pub member: &'a MemberModel,
     pub topology: &'a Topology,
     pub layout: &'a Layout,
     pub version: &'a Version,
     pub ca_keys: &'a CaKeys,
-    /// Whether to see that every directed pair is connected.
+    /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
-    /// Whether the state has it already.
+    /// Whether the member is already in Terraform's state, so that this is an update.
     pub exists_in_state: bool,
     pub prior: PriorMember,
-    /// Whether the state remembers it as one of a quorum of this cluster.
+    /// Whether the state records that the member has been part of a quorum of this cluster.
     pub had_quorum: bool,
-    /// Whether a plan that had inspected this machine promised that the member does not restart.
+    /// Whether the plan, which had observed this machine, promised that the member does not restart.
     pub plan_promised_no_restart: bool,
-    /// Whether the last refresh saw that its data is another server's member's.
+    /// Whether the last refresh found that the member's data belongs to the member of another server.
     pub may_have_copied_data: bool,
-    /// The checksum and origin of its program.
+    /// The checksum and source of the binary that the member is to run.
     pub expected_binary: ExpectedBinary,
-    /// The addresses that have changed.
+    /// The changed addresses of the member and its peers.
     pub address_changes: AddressChanges,
     pub cluster_size: crate::core::membership::ordering::ClusterSize,
-    /// All of it must be done by then.
+    /// The time by which the whole create or update must be done.
     pub deadline: Instant,
-    /// The object that is to have it.
+    /// The claim of the Terraform object that is to own the member.
     pub ownership_claim: &'a OwnershipClaim,
-    /// The client for the members, once that is needed.
+    /// The etcd client for the cluster's members, created on first use.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
-    /// Says that the member is about to start with the other founders.
+    /// Notified when the member is about to start together with the other initial members.
     pub bootstrap_signal: Notify,
-    /// A snapshot of an earlier cluster that the bucket had when this one was founded empty.
+    /// A snapshot of an earlier cluster that was in the bucket when this cluster was bootstrapped empty.
     pub earlier_cluster_snapshot: OnceLock<String>,
 }
 
@@ -79,13 +80,13 @@ impl MemberApply<'_> {
         Ok(self.topology.peer_url(name)?)
     }
 
-    /// One certificate and one connection to each member for the whole run.
+    /// Returns the etcd client, which uses one certificate and one connection to each member for the whole run.
     pub(crate) fn etcd_client(&self) -> Result<&EtcdClient<'_>, MemberApplyError> {
         if let Some(etcd_client) = self.etcd_client.get() {
             return Ok(etcd_client);
         }
-        let authorities = self.member.cluster.certificate_authorities.as_ref();
-        let tls = authorities
+        let cas = self.member.cluster.certificate_authorities.as_ref();
+        let tls = cas
             .map(|all| self.ca_keys.issue_provider_certificate(all))
             .transpose()
             .map_err(DesiredFilesError::from)?;

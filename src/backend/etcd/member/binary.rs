@@ -33,7 +33,7 @@ pub(crate) enum BinaryError {
     UploadFailed(#[from] UploadError),
     #[error("{path} can't be read: {source}")]
     LocalFileUnreadable { path: String, source: std::io::Error },
-    /// The checksum is none.
+    /// `binary.sha256` is not a valid SHA-256 checksum.
     #[error(transparent)]
     InvalidChecksum(#[from] ReleaseError),
     /// etcd is not built for the server's processor.
@@ -55,7 +55,7 @@ pub(crate) enum BinaryError {
     VersionMismatch {
         server: String,
         path: String,
-        /// The version that it reports; empty if it reports none.
+        /// The version that the binary reports; empty if it reports none.
         actual: String,
         desired: Version,
     },
@@ -65,12 +65,12 @@ pub(crate) enum BinaryError {
     )]
     ChecksumMismatch {
         server: String,
-        /// The program, here or on the server.
+        /// The path of the binary, on the local machine or on the server.
         path: String,
         actual: String,
         expected: String,
     },
-    /// Nothing says what the archive is to be.
+    /// Neither the user nor the provider has a checksum to verify the release archive with.
     #[error(
         "the provider has no built-in checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
          archive. This step changed nothing on this server"
@@ -80,17 +80,17 @@ pub(crate) enum BinaryError {
         version: Version,
         arch: Arch,
     },
-    /// It takes another program to run.
+    /// The file is a script, but the member's service may execute only etcd itself.
     #[error(
         "on server {server} {path} is a script. The member's service may execute only etcd, so give the path of the etcd binary itself. This step \
          changed nothing on this server"
     )]
     IsScript {
         server: String,
-        /// Where the binaries are to be.
+        /// The configured location of the binaries.
         path: String,
     },
-    /// The member's user can't run it.
+    /// The member's user can't execute the binary.
     #[error(
         "on server {server} the user {user} can't run {path}: {why}. Nothing was stopped or started. Every user must be able to enter each parent \
          directory of the binary. The binary's file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use a different \
@@ -102,7 +102,7 @@ pub(crate) enum BinaryError {
         path: String,
         why: String,
     },
-    /// The folder for the provider's programs has a file of the user's.
+    /// The directory for the provider's binaries has a file that the provider did not install.
     #[error(
         "on server {server} installing the binaries would overwrite {dir}/{file_name}, which the provider did not install. To run the etcd that is there, \
          set `binary.host_path` to {dir}. Otherwise move that file to a different directory. Then apply again. The member was not changed"
@@ -112,71 +112,76 @@ pub(crate) enum BinaryError {
         dir: String,
         file_name: String,
     },
-    /// Others can change it.
+    /// A user other than root can modify the binary.
     #[error(
         "on server {server} a user other than root can modify the binary at {path} ({writable_path}). Make the binary and its parent directories writable only \
          by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
     )]
     WritableByNonRoot {
         server: String,
-        /// Where the binaries are to be.
+        /// The configured location of the binaries.
         path: String,
-        /// The first path that others can change, its owner and its mode.
+        /// The first path that a user other than root can modify, with its owner and mode.
         writable_path: String,
     },
 }
 
-/// Refuses a program that another user than root can change: root's snapshots run what is beside it, and the member is run from it.
+/// Refuses a binary that a user other than root can modify, that is a script, or that has the wrong checksum. The
+/// member runs this binary, and root runs the tools next to it for snapshots.
 ///
 /// # Errors
-/// [`BinaryError::WritableByNonRoot`].
+///
+/// [`BinaryError::WritableByNonRoot`], [`BinaryError::IsScript`] or [`BinaryError::ChecksumMismatch`].
 pub(super) fn check_binary_is_trusted(
     member: &MemberModel,
     version: &Version,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
 ) -> Result<(), BinaryError> {
-    match &seen.non_root_writable_path {
-        None if seen.binary_is_script => Err(BinaryError::IsScript {
+    match &observed.non_root_writable_path {
+        None if observed.binary_is_script => Err(BinaryError::IsScript {
             server: member.server.clone(),
-            path: actual_location(member, version, seen),
+            path: actual_location(member, version, observed),
         }),
-        None => check_host_binary_checksum(member, version, seen),
+        None => check_host_binary_checksum(member, version, observed),
         Some(loose) => Err(BinaryError::WritableByNonRoot {
             server: member.server.clone(),
-            path: actual_location(member, version, seen),
+            path: actual_location(member, version, observed),
             writable_path: loose.clone(),
         }),
     }
 }
 
-/// Refuses a program that is on the server already, and is not what the user says.
+/// Refuses a binary at `binary.host_path` whose checksum differs from `binary.sha256`.
 fn check_host_binary_checksum(
     member: &MemberModel,
     version: &Version,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
 ) -> Result<(), BinaryError> {
     let binary = member.binary.as_ref().filter(|binary| binary.host_path.is_some());
-    match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_checksum) {
-        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::ChecksumMismatch {
+    match (
+        binary.and_then(|binary| binary.sha256.as_ref()),
+        &observed.binary_checksum,
+    ) {
+        (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
-            path: actual_location(member, version, seen),
+            path: actual_location(member, version, observed),
             actual: found.clone(),
-            expected: wanted.clone(),
+            expected: desired.clone(),
         }),
         _ => Ok(()),
     }
 }
 
-/// The checksum and origin of the program that a member is to run.
+/// The checksum and source of the binary that a member is to run.
 #[derive(Debug, Default)]
 pub(crate) struct ExpectedBinary {
     /// The checksum that the user gives, or else the one from the last apply.
     checksum: Option<String>,
-    /// Whether it is to come from elsewhere now, though its version stays.
+    /// Whether the binary's source changes while its version stays the same.
     source_has_changed: bool,
-    /// Whether this run installed it. If so, the file on the server is right.
+    /// Whether this run installed the binary. If so, the file on the server is the right one.
     was_installed_by_this_run: AtomicBool,
-    /// What the last apply has uploaded.
+    /// The binaries that the last apply uploaded.
     pub(crate) previous_upload: Option<UploadedBinaries>,
 }
 
@@ -191,7 +196,7 @@ impl ExpectedBinary {
         }
     }
 
-    /// Whether the program's checksum has to be compared before the program starts.
+    /// Whether an expected checksum is known, which has to be compared before the binary starts.
     pub(super) fn has_checksum(&self) -> bool {
         self.checksum.is_some()
     }
@@ -200,94 +205,100 @@ impl ExpectedBinary {
         self.was_installed_by_this_run.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has to be brought to the server: another version is there, or another program.
-    pub(crate) fn needs_install(&self, version: &Version, seen: &ObservedMemberServer) -> bool {
+    /// Whether the binary has to be installed on the server, because the one there has another version, source or
+    /// checksum.
+    pub(crate) fn needs_install(&self, version: &Version, observed: &ObservedMemberServer) -> bool {
         let open = !self.was_installed_by_this_run.load(Ordering::Relaxed);
-        seen.binary_version.as_deref() != Some(&version.to_string())
-            || open && (self.source_has_changed || self.checksum_differs(&seen.binary_checksum))
+        observed.binary_version.as_deref() != Some(&version.to_string())
+            || open && (self.source_has_changed || self.checksum_differs(&observed.binary_checksum))
     }
 
-    /// Whether the process runs another program than the one that is right, from the same place.
-    pub(crate) fn running_binary_differs(&self, seen: &ObservedMemberServer) -> bool {
+    /// Whether the member's process was started from the right path, but from a file with the wrong checksum.
+    pub(crate) fn running_binary_differs(&self, observed: &ObservedMemberServer) -> bool {
         let open = !self.was_installed_by_this_run.load(Ordering::Relaxed) && self.checksum.is_some();
-        seen.running_binary_checksum.is_some()
+        observed.running_binary_checksum.is_some()
             && if open {
-                self.checksum_differs(&seen.running_binary_checksum)
+                self.checksum_differs(&observed.running_binary_checksum)
             } else {
-                seen.binary_checksum.is_some() && seen.running_binary_checksum != seen.binary_checksum
+                observed.binary_checksum.is_some() && observed.running_binary_checksum != observed.binary_checksum
             }
     }
 
-    fn checksum_differs(&self, sum: &Option<String>) -> bool {
+    fn checksum_differs(&self, checksum: &Option<String>) -> bool {
         self.checksum
             .as_ref()
-            .zip(sum.as_ref())
-            .is_some_and(|(right, sum)| right != sum)
+            .zip(checksum.as_ref())
+            .is_some_and(|(right, checksum)| right != checksum)
     }
 }
 
-/// The file or folder on the server where the binaries are to be.
+/// Returns the file or directory of the binaries on the server: `binary.host_path`, or else the default directory of
+/// this version.
 pub(crate) fn configured_location(member: &MemberModel, version: &Version) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
     chosen.unwrap_or_else(|| binaries_dir(version).to_string())
 }
 
-/// The same on this server, which may have no use for the usual folder.
-pub(crate) fn actual_location(member: &MemberModel, version: &Version, seen: &ObservedMemberServer) -> String {
+/// Returns the location of the binaries on this server: `binary.host_path`, or else the provider's directory, which is
+/// the fallback one if the default can't be used there.
+pub(crate) fn actual_location(member: &MemberModel, version: &Version, observed: &ObservedMemberServer) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
-    chosen.unwrap_or_else(|| install_dir(version, seen).to_string())
+    chosen.unwrap_or_else(|| install_dir(version, observed).to_string())
 }
 
-fn install_dir(version: &Version, seen: &ObservedMemberServer) -> ServerPath {
-    if seen.uses_fallback_binary_dir {
+fn install_dir(version: &Version, observed: &ObservedMemberServer) -> ServerPath {
+    if observed.uses_fallback_binary_dir {
         fallback_binaries_dir(version)
     } else {
         binaries_dir(version)
     }
 }
 
-/// The executable on the server, as the unit names it.
+/// Returns the path of the etcd executable on the server, as the service unit names it.
 ///
 /// # Errors
-/// If its path can't be used in a unit.
+///
+/// If the path can't be used in a unit.
 pub(crate) fn executable_path(
     member: &MemberModel,
     version: &Version,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
 ) -> Result<ServerPath, PathError> {
-    let chosen = actual_location(member, version, seen);
+    let chosen = actual_location(member, version, observed);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));
-    // It is what was chosen, or in it: no server can say otherwise.
-    let found = seen.binary_path.as_ref().filter(|found| **found == chosen);
+    // The executable is the chosen path or a file in it. A server can't report any other path.
+    let found = observed.binary_path.as_ref().filter(|found| **found == chosen);
     ServerPath::parse(found.unwrap_or(&within))
 }
 
-/// Brings the binaries onto the server, where that is ours to do.
+/// Installs the binaries on the server by upload or download. A binary at `binary.host_path` is never installed, so
+/// that case returns the error that says what is wrong with it.
 ///
 /// # Errors
-/// If they can't be brought there, or are not the wanted version's.
+///
+/// If the binaries can't be installed, or do not have the desired version.
 pub(super) async fn install_binaries(
     host: &Host,
     member: &MemberModel,
     version: &Version,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
     known: &ExpectedBinary,
     within: Duration,
 ) -> Result<(), BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
-    // The programs that an archive was unpacked to are changed without its stamp.
-    let is_damaged = seen
+    // Binaries that were unpacked from an archive can change while the archive's stamp stays.
+    let is_damaged = observed
         .binary_version
         .as_ref()
         .is_some_and(|found| *found != version.to_string());
-    let again = is_damaged || known.checksum_differs(&seen.binary_checksum);
-    let (directory, before) = (install_dir(version, seen), known.previous_upload.as_ref());
+    let again = is_damaged || known.checksum_differs(&observed.binary_checksum);
+    let (directory, before) = (install_dir(version, observed), known.previous_upload.as_ref());
     match binary {
         BinaryModel {
             host_path: Some(path), ..
         } => {
             let server = member.server.clone();
-            Err(match &seen.binary_version {
+            Err(match &observed.binary_version {
                 None => BinaryError::MissingAtHostPath { server, path },
                 Some(found) => BinaryError::VersionMismatch {
                     server,
@@ -302,10 +313,10 @@ pub(super) async fn install_binaries(
         } => upload_binaries(host, member, before, &local, &directory).await,
         _ => {
             owner::check_no_user_file_is_replaced(host, member, before, &directory, &[]).await?;
-            download_on_server(host, member, version, seen, again, within).await
+            download_on_server(host, member, version, observed, again, within).await
         }
     }?;
-    let label = Script::new("labelling the binaries").set("folder", install_dir(version, seen).as_str());
+    let label = Script::new("labelling the binaries").set("folder", install_dir(version, observed).as_str());
     host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
     known.record_installed();
     Ok(())
@@ -323,18 +334,21 @@ async fn upload_binaries(
         let sha256 = sha256_of(&local_path).await?;
         files.push((local_path, name, sha256));
     }
-    let wanted = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
-    if let (Some(wanted), Some((local_path, _, found))) = (wanted, files.iter().find(|(_, name, _)| *name == "etcd"))
-        && !wanted.eq_ignore_ascii_case(found)
+    let desired = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
+    if let (Some(desired), Some((local_path, _, found))) = (desired, files.iter().find(|(_, name, _)| *name == "etcd"))
+        && !desired.eq_ignore_ascii_case(found)
     {
         return Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
             path: local_path.display().to_string(),
             actual: found.clone(),
-            expected: wanted.clone(),
+            expected: desired.clone(),
         });
     }
-    let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();
+    let uploads: Vec<(&str, &str)> = files
+        .iter()
+        .map(|(_, name, checksum)| (*name, checksum.as_str()))
+        .collect();
     owner::check_no_user_file_is_replaced(host, member, before, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("creating the directory for binaries")
@@ -358,7 +372,8 @@ async fn upload_binaries(
     Ok(())
 }
 
-/// The local binaries: the file itself, or those that the folder has.
+/// Returns the local binaries to upload, each with its name on the server: the file `local` itself, or the etcd
+/// binaries in that directory.
 fn local_binaries(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
     let path = PathBuf::from(local);
     let unreadable = |source| BinaryError::LocalFileUnreadable {
@@ -397,7 +412,7 @@ async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
     Ok(data_encoding::HEXLOWER.encode(&hash.finalize()))
 }
 
-/// The archive that the server fetches, with the sum that the user or the provider knows.
+/// Returns the URL of the archive that the server downloads, with the user's or the provider's checksum for it.
 fn release_archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     let given = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
@@ -413,18 +428,19 @@ fn release_archive(member: &MemberModel, version: &Version, arch: Arch) -> Resul
     Ok(Archive { url, sha256 })
 }
 
-/// Lets the server fetch an archive itself; `again`, though it has fetched the same one before.
+/// Has the server download and unpack the release archive. With `again`, it does so even if it has downloaded the same
+/// archive before.
 async fn download_on_server(
     host: &Host,
     member: &MemberModel,
     version: &Version,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
     again: bool,
     within: Duration,
 ) -> Result<(), BinaryError> {
-    let directory = install_dir(version, seen);
+    let directory = install_dir(version, observed);
     let arguments = fetch_arguments(
-        &release_archive(member, version, server_arch(&member.server, seen)?)?,
+        &release_archive(member, version, server_arch(&member.server, observed)?)?,
         version,
         &directory,
     );
@@ -443,14 +459,15 @@ async fn download_on_server(
         .map_err(BinaryError::ScriptFailed)
 }
 
-/// The processor of a server.
+/// Returns the CPU architecture of a server.
 ///
 /// # Errors
+///
 /// If etcd is not built for it.
-pub(crate) fn server_arch(server: &str, seen: &ObservedMemberServer) -> Result<Arch, BinaryError> {
-    Arch::from_uname(&seen.uname_machine).ok_or_else(|| BinaryError::UnsupportedArch {
+pub(crate) fn server_arch(server: &str, observed: &ObservedMemberServer) -> Result<Arch, BinaryError> {
+    Arch::from_uname(&observed.uname_machine).ok_or_else(|| BinaryError::UnsupportedArch {
         server: server.to_owned(),
-        machine: seen.uname_machine.clone(),
+        machine: observed.uname_machine.clone(),
     })
 }
 

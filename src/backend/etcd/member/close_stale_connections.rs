@@ -1,8 +1,8 @@
-//! Before a dead member is taken out, the others hang up on it.
+//! Closes the other members' connections to a dead member before it is removed.
 //!
-//! A member that applies the removal of another one closes its streams to that one, in the loop that sends its heartbeats too (etcd
-//! `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out (`rafthttp`, `ConnWriteTimeout`). For those 5 s or
-//! more, the leader sends nothing, and the cluster stalls.
+//! A member that applies the removal of another one closes its streams to that one, in the loop that sends its
+//! heartbeats too (etcd `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out
+//! (`rafthttp`, `ConnWriteTimeout`). For those 5 s or more, the leader sends nothing, and the cluster stalls.
 
 use futures::future::join_all;
 
@@ -13,7 +13,8 @@ use crate::fleet::members::stale_connections::StaleConnectionCloser;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 
-/// Closes connections that are dead on the servers of all members that answer, if the one that is to be removed does not.
+/// If the member that is to be removed does not respond, closes the dead connections on the servers of all members that
+/// do.
 pub(super) async fn disconnect_dead_member(
     connections: &Connections,
     member: &MemberModel,
@@ -28,12 +29,12 @@ pub(super) async fn disconnect_dead_member(
     {
         return;
     }
-    let answering = survey.member_list.healthy_servers();
+    let responding = survey.member_list.healthy_servers();
     let servers = member
         .cluster
         .servers
         .iter()
-        .filter(|(name, _)| answering.contains(*name) && **name != member.server);
+        .filter(|(name, _)| responding.contains(*name) && **name != member.server);
     let stale = &StaleConnectionCloser {
         connections,
         servers: &member.cluster.servers,

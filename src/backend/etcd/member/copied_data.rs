@@ -1,4 +1,5 @@
-//! Whether a member's data is another server's member's, or another server's its: by the IDs that etcd answers with, and by the log of one that does not answer.
+//! Detects data that was copied between the servers of two members. It compares the member IDs that etcd reports, or
+//! the ID in the log of a member that does not respond.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use crate::etcd::api::Status;
 use crate::fleet::members::survey::Survey;
 
 impl MemberApply<'_> {
-    /// Of a member that answers. The others are asked only if the state has it by another ID.
+    /// Checks whether this responding member reports the ID of another server's member. The other members are queried
+    /// only if its ID differs from the state's, or the last refresh suspected a copy.
     pub(super) async fn detect_wrong_identity(&self, status: &Status) -> Option<DataDamage> {
         let known = self.member.member_id.as_deref().filter(|_| !self.may_have_copied_data);
         if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
@@ -28,19 +30,20 @@ impl MemberApply<'_> {
 pub(crate) fn detect_copy_on_server(
     member: &MemberModel,
     topology: &Topology,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
     survey: Option<&Survey>,
 ) -> Option<DataDamage> {
     let server = member.server.as_str();
     match survey {
         Some(survey) => survey.detect_own_data_damage(
-            (server, seen.service == MemberServiceState::Running),
-            seen.member_id_in_data,
+            (server, observed.service == MemberServiceState::Running),
+            observed.member_id_in_data,
         ),
-        // Without a quorum no list is sure. A founder has its ID from its peer URL and the cluster's token alone.
+        // Without a quorum no member list is reliable. An initial member's ID follows from its peer URL and the
+        // cluster's token alone.
         None => detect_copied_data(
             server,
-            seen.member_id_in_data?,
+            observed.member_id_in_data?,
             &servers_by_initial_member_id(topology, member.cluster.token()),
         ),
     }

@@ -1,4 +1,4 @@
-//! Whether a member that finds no cluster would wait in vain.
+//! Detects that no server has the cluster's data any more, in which case a member would wait for the cluster in vain.
 
 use super::apply_context::MemberApply;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
@@ -7,12 +7,13 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, missing_mount};
 
-/// A server without a configuration may have a volume with data at the place that this member has for its own.
+/// Reports whether a server has member data or lacks its data disk. It also checks this member's data directory, since
+/// a server without a configuration may have a volume with data there.
 const FIND_MEMBER_DATA_SCRIPT: &str = r#"locate_data "$cluster"
 if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
 
 impl MemberApply<'_> {
-    /// Whether all servers of the cluster answer, and none has a member's data or lacks its disk.
+    /// Whether all servers of the cluster respond, and none has member data or an unmounted data disk.
     pub(super) async fn is_all_data_lost(&self) -> bool {
         let script = &Script::new("looking for the cluster's data")
             .set("cluster", &self.member.cluster.name)
@@ -22,11 +23,12 @@ impl MemberApply<'_> {
             .include(missing_mount::SHELL_FUNCTIONS)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
-        let seen = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
+        let observed = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
             host.run_checked(script).await
         });
-        let seen = seen.await;
-        seen.values()
-            .all(|seen| seen.as_ref().is_ok_and(|output| output.value("data").is_none()))
+        let observed = observed.await;
+        observed
+            .values()
+            .all(|observed| observed.as_ref().is_ok_and(|output| output.value("data").is_none()))
     }
 }

@@ -1,4 +1,4 @@
-//! Performs the steps that recognise a member's own data. [`crate::core::membership::member`] decides.
+//! Performs the steps that recognize a member's own data. [`crate::core::membership::member`] decides.
 
 use std::time::Duration;
 
@@ -15,21 +15,22 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Host, MOUNT_FUNCTIONS, Script};
 
-/// How long the member's previous machine may take to answer. It is usually gone.
+/// How long to wait for the connection to the member's previous machine, which is usually gone.
 const OLD_MACHINE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Data that a server had without the cluster's token, and that was accepted by its IDs.
 #[derive(Clone, Copy)]
 pub(crate) struct AcceptedData {
     pub ids: ClusterAndMemberId,
-    /// Whether it came from another machine, and no quorum could tell whether it is stale.
+    /// Whether the data came from another machine, and no quorum could confirm that it is current.
     pub may_be_stale: bool,
-    /// Read only for data that is unconfirmed, and only if etcd's tools are there.
+    /// The data's revision. It is read only if the data may be stale and etcd's tools are installed.
     pub revision: Option<i64>,
 }
 
 impl MemberApply<'_> {
-    /// The IDs that its data should have. A member that is not in the state may be a founder.
+    /// Returns the IDs that the member's data should have: those in the state, or else those that it would get as an
+    /// initial member.
     pub(super) fn expected_ids(&self) -> Option<ClusterAndMemberId> {
         self.prior.ids.or_else(|| {
             let (member, cluster) = self.bootstrap_ids();
@@ -42,10 +43,10 @@ impl MemberApply<'_> {
 
     pub(super) async fn query_data_ownership(
         &self,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         survey: Option<&Survey>,
     ) -> Result<OwnershipEvidence, MemberApplyError> {
-        let id = seen.ids_in_data.map(|ids| ids.member_id);
+        let id = observed.ids_in_data.map(|ids| ids.member_id);
         let member_runs_elsewhere = self.runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
             return Ok(OwnershipEvidence {
@@ -67,7 +68,8 @@ impl MemberApply<'_> {
         })
     }
 
-    /// Without a quorum at the new addresses, the whole cluster may still run at the old ones.
+    /// Whether a member with this ID still runs on the server's previous machine. Without a quorum at the new
+    /// addresses, the whole cluster may still run at the old ones.
     async fn runs_on_previous_machine(&self, id: Option<u64>) -> bool {
         let Some(server) = &self.prior.server_at_old_address else {
             return false;
@@ -83,19 +85,21 @@ impl MemberApply<'_> {
             read_member_id_from_wal: true,
             ..ObserveOptions::default()
         };
-        let seen = observe::observe(&host, self.member, self.layout, look).await;
-        seen.is_ok_and(|seen| seen.service == MemberServiceState::Running && seen.member_id_in_data == id)
+        let observed = observe::observe(&host, self.member, self.layout, look).await;
+        observed
+            .is_ok_and(|observed| observed.service == MemberServiceState::Running && observed.member_id_in_data == id)
     }
 
-    /// Gives the data to the member's user, and then writes the token: a run that is cut off in between begins again.
+    /// Makes the member's user the owner of the existing data, and then writes the cluster token, so that an
+    /// interrupted run starts over. Returns the accepted data, if there is any.
     pub(super) async fn write_cluster_token(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         has_quorum: bool,
     ) -> Result<Option<AcceptedData>, MemberApplyError> {
         let (layout, token) = (self.layout, self.member.cluster.token());
-        let may_be_stale = seen.has_data_without_token() && !has_quorum;
+        let may_be_stale = observed.has_data_without_token() && !has_quorum;
         let mut script = Script::new("writing the cluster's token again")
             .timeout(self.time_remaining())
             .set("data", layout.data_dir().as_str())
@@ -108,10 +112,10 @@ impl MemberApply<'_> {
             .set("is_down", "")
             .include(PREPARE_DATA_DIR_SCRIPT);
         if may_be_stale {
-            let program = binary::executable_path(self.member, self.version, seen)?;
-            let folder = program.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
+            let program = binary::executable_path(self.member, self.version, observed)?;
+            let dir = program.as_str().rsplit_once('/').map_or("", |(dir, _)| dir);
             script = script
-                .set("tool", format!("{folder}/{}", restore::restore_tool_name(self.version)))
+                .set("tool", format!("{dir}/{}", restore::restore_tool_name(self.version)))
                 .include(restore::DATABASE_STATUS_FUNCTION)
                 .line("tell_database_status");
         }
@@ -120,7 +124,9 @@ impl MemberApply<'_> {
         }
         let script = script.write_file(&root_only_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;
-        let ids = seen.ids_in_data.filter(|_| seen.data == DataDirState::MemberData);
+        let ids = observed
+            .ids_in_data
+            .filter(|_| observed.data == DataDirState::MemberData);
         Ok(ids.map(|ids| AcceptedData {
             ids,
             may_be_stale,

@@ -1,4 +1,4 @@
-//! The member's plan, in the form that the decisions take.
+//! Converts the member's plan to the input of the decisions in `core`.
 
 use super::apply_context::MemberApply;
 use crate::core::membership::member::DesiredMember;
@@ -20,11 +20,12 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The server on which a rollback has the cluster begin, as long as this member has not been part of that cluster.
+    /// Returns the server whose member starts the cluster after a rollback. `None` without a rollback, on that server
+    /// itself, or once this member has been part of the restored cluster.
     pub(super) fn restoring_server(&self) -> Option<String> {
-        let mut founders = self.member.initial_members();
-        let waits = founders.len() == 1 && !self.member.is_initial_member() && !self.had_quorum;
-        founders
+        let mut initial_members = self.member.initial_members();
+        let waits = initial_members.len() == 1 && !self.member.is_initial_member() && !self.had_quorum;
+        initial_members
             .pop_first()
             .filter(|_| waits && self.member.cluster.restored.is_some())
     }

@@ -6,7 +6,7 @@ use super::observation::ObservedMemberServer;
 use super::parts::{MEMBER_PARTS, PartContext};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 
-/// Compares what was seen with what the state says.
+/// Returns the differences between what was observed on the member's server and what the member's state says.
 pub(crate) fn detect_drift(decoded: &DecodedMember, observed: &ObservedMemberServer, awaits_adoption: bool) -> Drift {
     let mut found = Drift::default();
     if let Some(service) = &decoded.member.cluster.adopted_from {

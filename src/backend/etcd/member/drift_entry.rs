@@ -1,34 +1,34 @@
-//! How one part of a member differs from what the last apply left: a code for decisions, and a text for readers. Both are in the attribute
-//! `drift`, as `code` or `code: text`. PURE.
+//! How one part of a member differs from what the last apply left: a code for decisions, and a text for readers. Both
+//! are in the attribute `drift`, as `code` or `code: text`. PURE.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The key of the member's process, in `drift`.
+/// The key in the attribute `drift` for differences of the member's running process.
 pub(super) const PROCESS_DRIFT_KEY: &str = "process";
 
-/// A kind of drift. Plans and deletes decide by it.
+/// A kind of drift. Plans and deletes base their decisions on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DriftKind {
-    /// A file or folder is not there.
+    /// A file or directory is missing.
     Missing,
     /// A file has other contents, another mode or another owner.
     Differs,
-    /// A file is there that is to be gone.
+    /// A file exists that the configuration does not call for.
     ShouldNotExist,
     BinaryMissing,
     BinaryDiffers,
-    /// The program can be changed by another user than root.
+    /// A user other than root can modify the binary.
     BinaryWritableByNonRoot,
-    /// The process runs another program than the one that is installed.
+    /// The process runs a different binary than the installed one, or still has to be restarted.
     RunningProcessDiffers,
     /// A certificate or its key is not there.
     CertificateMissing,
-    /// The certificate of an authority is another one.
+    /// A CA certificate on the server differs from the cluster's.
     CaCertificateDiffers,
     /// A certificate has to be issued again.
     CertificateNeedsRenewal,
-    /// The list of revoked certificates is another one, or is not there.
+    /// The list of revoked certificates differs or is missing.
     RevocationListDiffers,
     /// A service or timer does not start at boot.
     UnitNotEnabled,
@@ -42,17 +42,17 @@ pub(crate) enum DriftKind {
     TokenMissing,
     /// The cluster's member list does not have the member.
     RemovedFromMemberList,
-    /// The cluster's member list has another peer URL of the member.
+    /// The cluster's member list has a different peer URL for the member.
     ListedPeerUrlDiffers,
-    /// The data is that of another server's member.
+    /// The member's data belongs to the member of another server.
     CopiedData,
-    /// The member belongs to another object of Terraform's.
+    /// The member belongs to another Terraform object.
     OwnedByOtherResource,
     /// The server could not be reached when the member was to be changed.
     ServerUnreachable,
-    /// The member still runs as its foreign service.
+    /// The member still runs under the service that it is to be adopted from.
     NotAdopted,
-    /// The change from the foreign service was begun, and did not end.
+    /// The handover from the foreign service has begun, and is not finished.
     AdoptionUnfinished,
 }
 
@@ -83,7 +83,7 @@ impl DriftKind {
         Self::AdoptionUnfinished,
     ];
 
-    /// Its code. Never changed: it is in the states of users.
+    /// Returns the code of this kind in the attribute `drift`. Codes never change, since they are in users' states.
     fn code(self) -> &'static str {
         match self {
             Self::Missing => "missing",
@@ -112,7 +112,7 @@ impl DriftKind {
         }
     }
 
-    /// An explanation, if the code needs one.
+    /// Returns the explanation that follows the code in `drift`, or `None` if the code needs none.
     fn default_description(self) -> Option<&'static str> {
         Some(match self {
             Self::BinaryWritableByNonRoot => "a user other than root can modify the binary",
@@ -133,17 +133,18 @@ impl DriftKind {
         })
     }
 
-    /// The kind whose code begins a value of the attribute.
+    /// Parses the code at the start of a value of the attribute `drift`. `None` for an unknown code.
     pub(crate) fn from_drift_value(value: &str) -> Option<Self> {
         let code = value.split_once(": ").map_or(value, |(code, _)| code);
         Self::ALL.into_iter().find(|kind| kind.code() == code)
     }
 }
 
+/// One entry of the attribute `drift`: its kind, and an optional detail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DriftEntry {
     kind: DriftKind,
-    /// In the place of the kind's own text.
+    /// A text that replaces the kind's default description.
     detail: Option<String>,
 }
 
@@ -193,7 +194,7 @@ impl Drift {
         self.0.iter().map(|(part, one)| (part.as_str(), one.kind))
     }
 
-    /// Each part, with its code and text.
+    /// Returns the entries of the attribute `drift`: each file or part, with its code and text.
     pub(crate) fn into_attribute_entries(self) -> impl Iterator<Item = (String, String)> {
         self.0.into_iter().map(|(part, one)| (part, one.to_string()))
     }

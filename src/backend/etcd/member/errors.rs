@@ -1,4 +1,4 @@
-//! Why a member is not up, as a user reads it.
+//! The errors of a member's create or update, with the messages that users read.
 
 use std::time::Duration;
 
@@ -22,19 +22,19 @@ use crate::fleet::servers::clock::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
-/// Why it can't be said what is to be on the server.
+/// Why the desired files of a member can't be rendered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DesiredFilesError {
     /// The server is not part of the cluster.
     #[error(transparent)]
     ServerNotInTopology(#[from] ViewError),
-    /// The configuration would not do.
+    /// etcd would not start with the member's configuration.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     InvalidConfig(Vec<ConfigError>),
-    /// No certificates.
+    /// A certificate can't be parsed or issued.
     #[error(transparent)]
     CertificateFailed(#[from] CertificateError),
-    /// An authority can't be used.
+    /// The private key of a CA is missing or can't be used.
     #[error(transparent)]
     CaKeyUnusable(#[from] CaKeyError),
 }
@@ -47,7 +47,7 @@ pub(crate) enum MemberApplyError {
     ScriptFailed(#[from] RunError),
     #[error(transparent)]
     Binary(#[from] BinaryError),
-    /// It can't be said what is to be there.
+    /// The member's desired files can't be rendered.
     #[error(transparent)]
     DesiredFiles(#[from] DesiredFilesError),
     #[error(transparent)]
@@ -55,7 +55,7 @@ pub(crate) enum MemberApplyError {
     /// The server is not part of the cluster.
     #[error(transparent)]
     ServerNotInTopology(#[from] ViewError),
-    /// The member's user can't use a path.
+    /// The member's user can't access a path that it needs.
     #[error("server {server}: {problem_and_remedy}. Then apply again. The member was not changed")]
     PathInaccessible { server: String, problem_and_remedy: String },
     #[error(
@@ -67,7 +67,8 @@ pub(crate) enum MemberApplyError {
         tmpfiles_rule: crate::host::tmpfiles::LockoutRule,
         is_already_inaccessible: bool,
     },
-    /// The server does not keep the files, or reports them wrongly.
+    /// The server still reports differences after repeated installs: it does not keep the files, or reports them
+    /// wrongly.
     #[error(
         "server {server}: the member was installed {MAX_INSTALL_ATTEMPTS} times, and the server still reports differences{}. Another program may change the \
          files, or the server's sha256sum may be faulty. Correct that, and apply again",
@@ -81,17 +82,17 @@ pub(crate) enum MemberApplyError {
     Refused {
         server: String,
         refusal: MemberRefusal,
-        /// The members that take no part, where the refusal hangs on them.
+        /// The members that are down, if they are the cause of the refusal.
         members_down: Vec<DownMember>,
     },
-    /// Its data is not its own.
+    /// The member's data belongs to the member of another server.
     #[error("server {server}: {advice}")]
     CopiedData {
         server: String,
-        /// The explanation, the repair, and whether that is safe now.
+        /// The message that explains the copied data, how to repair it, and whether that is safe now.
         advice: String,
     },
-    /// etcd does not accept its configuration.
+    /// etcd rejects the member's configuration.
     #[error(
         "server {server}: etcd {version} does not accept this configuration, and says:\n  {cause}\nThe configuration was checked before anything was \
          stopped or started. The member and its configuration are unchanged. Change the option in `config` that etcd's message names, and apply again"
@@ -99,27 +100,27 @@ pub(crate) enum MemberApplyError {
     ConfigurationRejected {
         server: String,
         version: String,
-        /// The cause that it reports.
+        /// The cause that etcd reports.
         cause: String,
     },
-    /// The same was said of another member of the cluster a moment ago.
+    /// The member was refused for a reason that the error of another member of the cluster already explains.
     #[error(
         "the member of {server} was not changed, for the same reason as the member of {first_refused_server}: see the error for {first_refused_server}"
     )]
     RefusalAlreadyReported {
         server: String,
-        /// The server of which it was said.
+        /// The server whose member's error has the full explanation.
         first_refused_server: String,
         /// The code of the refusal.
         code: &'static str,
     },
-    /// The service failed while it was waited for.
+    /// The member's service failed while the provider waited for it.
     #[error(
         "the member's service on server {server} failed. Correct the cause that the log shows, and apply again. The last lines of its log:\n{log}"
     )]
     ServiceFailed {
         server: String,
-        /// From the journal.
+        /// The last lines of the service's log.
         log: String,
     },
     #[error(
@@ -131,10 +132,10 @@ pub(crate) enum MemberApplyError {
         server: String,
         waited: Duration,
         last_error: Box<EtcdClientError>,
-        /// From the journal.
+        /// The last lines of the service's log.
         log: String,
     },
-    /// It runs, and the quorum needs members that can't start.
+    /// The member runs, but the quorum needs other members that can't start.
     #[error(
         "the member on server {server} runs, but the cluster has no quorum, because these members can't start:{}\nRepair them, and apply again. \
          `terraform plan` shows the next step",
@@ -144,7 +145,7 @@ pub(crate) enum MemberApplyError {
         server: String,
         members_down: Vec<DownMember>,
     },
-    /// The leader's database has not arrived in time.
+    /// The transfer of the leader's database to the member did not finish in time.
     #[error(
         "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer continues without Terraform, and \
          the quorum is not affected. Apply again to wait for the rest, and to promote the member to a voter. To wait longer in one apply, raise \
@@ -157,23 +158,23 @@ pub(crate) enum MemberApplyError {
         waited: Duration,
         received_bytes: u64,
     },
-    /// The member list can't be changed.
+    /// A change of the member list or of the cluster's downgrade did not succeed.
     #[error("{operation} did not succeed for the member of server {server}: {last_error}")]
     MembershipChangeFailed {
         server: String,
-        /// The operation that was tried.
+        /// A description of the operation that failed, for the message.
         operation: &'static str,
         last_error: Box<EtcdClientError>,
     },
-    /// The clock of its server is far off.
+    /// The clock of the member's server is far from the provider's.
     #[error("The member was not changed: {0}. Then apply again")]
     ServerClockFarOff(SevereClockSkew),
-    /// It was not its turn.
+    /// The member did not get its turn to change the cluster, which includes the cluster lock.
     #[error(
         "the member of server {server} was not changed: {source}{}", .source.longer_timeout_advice()
     )]
     TurnNotAcquired { server: String, source: TurnError },
-    /// Another member did not come back from its restart.
+    /// The rolling restart stopped before this member, because another member did not come back from its restart.
     #[error(
         "the member of server {server} was not restarted. The rolling restart stopped at the member of {failed_server}, which was not restarted or has not been \
          healthy since its restart. Fix the error that is reported for {failed_server}, and apply again"
@@ -183,14 +184,14 @@ pub(crate) enum MemberApplyError {
         /// The server of the member that failed.
         failed_server: String,
     },
-    /// The members disagree on their list.
+    /// The cluster has a quorum, but no majority of its members reports the same member list.
     #[error(
         "the member of server {server} was not changed. The cluster has a quorum, but a majority of its members did not report the same member list in \
          time. So the provider can't tell whether the change is safe. Usually a member is slow, or another run is changing the list. If Terraform can't \
          reach a server, fix that first. Then apply again. If a plan reports a split brain, follow its advice"
     )]
     MemberListUnconfirmed { server: String },
-    /// The snapshot that it is to start with is of a newer etcd.
+    /// The snapshot that the member is to be restored from needs a newer etcd.
     #[error(
         "the member of server {server} is to be restored from a snapshot of etcd 3.{required_minor_version}, which etcd {version} can't read. Set `version` to 3.{required_minor_version}, \
          or give `restore` a different snapshot, and apply again. This step changed nothing on this server"
@@ -198,10 +199,10 @@ pub(crate) enum MemberApplyError {
     VersionOlderThanSnapshot {
         server: String,
         version: String,
-        /// The minor version that it takes.
+        /// The lowest minor version of etcd that can restore the snapshot.
         required_minor_version: u64,
     },
-    /// Its data does not fit the wanted version.
+    /// The member's data or its cluster does not allow the desired version.
     #[error("server {server}: {refusal}. The member still runs its previous version")]
     VersionChangeRefused {
         server: String,
@@ -209,7 +210,7 @@ pub(crate) enum MemberApplyError {
     },
     #[error("the member of server {server} was not added. {refusal}")]
     JoinRefused { server: String, refusal: JoinRefusal },
-    /// It can't be adopted from the service that runs it.
+    /// The member can't be adopted from the service that runs it.
     #[error(
         "the member can't be adopted from {service} on server {server}: {why}. This step changed nothing on this server"
     )]
@@ -217,7 +218,7 @@ pub(crate) enum MemberApplyError {
         server: String,
         service: String,
         why: String,
-        /// The code of the first option that is in the way, if one is.
+        /// The refusal code of the first etcd option that prevents the adoption, if an option is the cause.
         code: Option<&'static str>,
     },
     #[error(
@@ -235,14 +236,14 @@ pub(crate) enum MemberApplyError {
          the cause, and apply again, which continues from here.\n\n{why}\n\nThe last lines of the new service's log:\n{log}"
     )]
     AdoptionRevertFailed { server: String, why: String, log: String },
-    /// Others can't dial it by its name.
+    /// The adopted member keeps its old peer URL, because other servers can't dial it by its name.
     #[error(
         "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. The member keeps running at that URL. The provider \
          changes the URL to the member's DNS name only when all servers reach the member by that name. Correct the name resolution or the connection, and \
          apply again"
     )]
     StablePeerUrlNotSet { server: String, url: String, why: String },
-    /// Something on the server is in the way of snapshots by a timer.
+    /// A problem on the server prevents scheduled snapshots.
     #[error(
         "server {server} can't take scheduled snapshots: {why}. This step changed nothing on this server. Correct that, and apply again"
     )]
@@ -251,10 +252,10 @@ pub(crate) enum MemberApplyError {
         setting: SnapshotSetting,
         why: String,
     },
-    /// No certificate to talk to the members with.
+    /// The etcd client failed, for example because it has no certificate to connect to the members with.
     #[error(transparent)]
     EtcdClient(Box<EtcdClientError>),
-    /// Some directed pairs are not connected.
+    /// Some members are not connected to each other. Each string describes one directed pair.
     #[error("this member runs, but not all members reach each other:\n{}", .0.join("\n"))]
     PeersNotConnected(Vec<String>),
     #[error(
@@ -263,7 +264,7 @@ pub(crate) enum MemberApplyError {
         reasons = .1.iter().map(|reason| <&str>::from(*reason)).collect::<Vec<_>>().join(", ")
     )]
     ChangedSincePlan(String, Vec<RestartReason>),
-    /// Terraform asked to stop. `runs`: the member's process has been started.
+    /// Terraform asked the provider to stop. `is_running` is whether the member's process has been started.
     #[error("stopped on request. The next apply continues from here")]
     Interrupted { is_running: bool },
 }
@@ -277,9 +278,9 @@ pub(crate) enum StepErrorCode {
 }
 
 impl MemberApplyError {
-    /// The code of the refusal or obstacle behind this error.
+    /// Returns the diagnostic code of this error.
     pub(crate) fn code(&self) -> &'static str {
-        let obstacle = match self {
+        let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::RefusalAlreadyReported { code, .. } | Self::AdoptionRefused { code: Some(code), .. } => return code,
             Self::VersionChangeRefused { refusal, .. } => return refusal.as_ref().into(),
@@ -305,7 +306,7 @@ impl MemberApplyError {
             }
             other => ReconcileMemberError::StepFailed(other),
         };
-        obstacle.code()
+        error.code()
     }
 
     pub(crate) fn lacks_ca_key(&self) -> bool {
@@ -315,7 +316,7 @@ impl MemberApplyError {
         )
     }
 
-    /// Whether its server was not reached, or no longer.
+    /// Whether the member's server could not be reached, or the connection to it was lost.
     pub(crate) fn is_connection_failure(&self) -> bool {
         match self {
             Self::ConnectionFailed(error) => matches!(error, ConnectionError::Connect(_)),
@@ -324,7 +325,7 @@ impl MemberApplyError {
         }
     }
 
-    /// Whether the member is as it was before, as far as it was there.
+    /// Whether this error leaves an existing member as it was before the apply.
     pub(crate) fn left_member_unchanged(&self) -> bool {
         match self {
             Self::TurnNotAcquired { .. }

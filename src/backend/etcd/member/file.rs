@@ -1,4 +1,4 @@
-//! The files that a member's server is to have.
+//! The desired files on a member's server.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +19,24 @@ pub(super) struct DesiredFile {
 }
 
 impl DesiredFile {
-    /// Whether the server has it with these contents.
-    pub(super) fn is_up_to_date(&self, seen: &ObservedMemberServer) -> bool {
-        seen.file_checksums
+    /// Whether the server has this file with these contents.
+    pub(super) fn is_up_to_date(&self, observed: &ObservedMemberServer) -> bool {
+        observed
+            .file_checksums
             .get(&self.path)
-            .is_some_and(|sum| *sum == sha256(&self.contents))
+            .is_some_and(|checksum| *checksum == sha256(&self.contents))
     }
 
-    pub(super) fn drift_kind(&self, seen: &ObservedMemberServer) -> Option<DriftKind> {
-        let kind = if seen.file_checksums.contains_key(&self.path) {
+    pub(super) fn drift_kind(&self, observed: &ObservedMemberServer) -> Option<DriftKind> {
+        let kind = if observed.file_checksums.contains_key(&self.path) {
             DriftKind::Differs
         } else {
             DriftKind::Missing
         };
-        (!self.is_up_to_date(seen)).then_some(kind)
+        (!self.is_up_to_date(observed)).then_some(kind)
     }
 
-    /// Writes it, if it differs.
+    /// Extends a script so that it writes this file if it differs.
     pub(super) fn add_write_steps(&self, script: Script, layout: &Layout) -> Script {
         script.write_file(&FileSpec {
             path: self.path.clone(),
@@ -47,27 +48,28 @@ impl DesiredFile {
 }
 
 /// The drift of those files that the server lacks, or has with other contents.
-pub(super) fn detect_file_drift(files: &[DesiredFile], seen: &ObservedMemberServer) -> Drift {
+pub(super) fn detect_file_drift(files: &[DesiredFile], observed: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     for file in files {
-        if let Some(kind) = file.drift_kind(seen) {
+        if let Some(kind) = file.drift_kind(observed) {
             found.insert(&file.path, kind);
         }
     }
     found
 }
 
-/// The certificate files of a member: those that are good stay, the others are issued.
+/// The desired certificate files of a member. Valid certificates on the server are kept, and the others are newly
+/// issued.
 #[derive(Default)]
 pub(super) struct CertificateFiles {
     pub files: Vec<DesiredFile>,
-    /// When each of them ends.
+    /// The expiry time of each certificate, by its key in `certificate_expiry`.
     pub expiry_by_kind: BTreeMap<&'static str, OffsetDateTime>,
-    /// All of them in PEM, by file.
+    /// The member's own certificates in PEM, by file name.
     pub leaf_pems: BTreeMap<String, String>,
-    /// Whether an authority has ended that the member trusts alone, and another one takes its place.
+    /// Whether the only CA that the member trusts for peers or clients has expired, and another CA replaces it.
     pub replaces_expired_ca: bool,
-    /// The files of those that have ended.
+    /// The new certificates and keys that replace expired ones.
     pub replacements_for_expired: Vec<DesiredFile>,
 }
 

@@ -25,9 +25,9 @@ use crate::fleet::servers::parallel::root_only_file;
 use crate::host::hosts_file::watcher;
 use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
 
-/// How much longer a process may take to start on one server than on another.
+/// The margin for how much longer etcd may take to start on one server than on another.
 const START_TIME_MARGIN: Duration = Duration::from_millis(50);
-/// The longest that founders let the first one start before them.
+/// The longest time that initial members wait so that the first one starts before them.
 const MAX_HEAD_START: Duration = Duration::from_secs(1);
 const RESTORE_SNAPSHOT_SCRIPT: Fragment = Fragment::commands(
     include_str!("restore.sh"),
@@ -39,14 +39,14 @@ pub(super) struct InstallPlan {
     pub(super) files: Vec<DesiredFile>,
     pub(super) certificates: CertificateFiles,
     pub(super) configuration: String,
-    /// The parts that need their steps.
+    /// The parts whose script steps have to run.
     parts_needing_steps: Vec<&'static dyn MemberPart>,
     pub(super) is_up_to_date: bool,
     pub(super) restart_reasons: BTreeSet<RestartReason>,
 }
 
 impl InstallPlan {
-    /// Whether certificates have ended that can be renewed by themselves.
+    /// Whether certificates have expired that can be renewed without a change of the trusted CAs.
     pub(super) fn has_renewable_expired_certs(&self) -> bool {
         !self.restart_reasons.contains(&RestartReason::TrustedCas)
             && !self.certificates.replacements_for_expired.is_empty()
@@ -56,7 +56,7 @@ impl InstallPlan {
         self.restart_reasons.contains(&RestartReason::Configuration)
     }
 
-    /// Whether other CAs are trusted, or other certificates revoked.
+    /// Whether the trusted CAs or the revoked certificates change.
     fn changes_cas_or_revocations(&self) -> bool {
         self.restart_reasons.contains(&RestartReason::TrustedCas)
             || self.restart_reasons.contains(&RestartReason::RevokedCertificates)
@@ -75,12 +75,13 @@ impl MemberApply<'_> {
             read_member_id_from_wal: self.may_have_copied_data,
             check_incoming_peers: false,
         };
-        let mut seen = observe::observe(host, self.member, self.layout, look).await?;
-        if seen.executable_was_replaced {
-            // In a box: it is in every step's future otherwise, and those get too large for a thread's stack.
-            seen.running_version = Box::pin(self.running_version()).await;
+        let mut observed = observe::observe(host, self.member, self.layout, look).await?;
+        if observed.executable_was_replaced {
+            // Boxed: otherwise this future is part of every step's future, and those get too large for a thread's
+            // stack.
+            observed.running_version = Box::pin(self.running_version()).await;
         }
-        Ok(seen)
+        Ok(observed)
     }
 
     /// The version that the running member reports.
@@ -95,42 +96,44 @@ impl MemberApply<'_> {
     }
 
     /// Compares the server's desired state with the observed one.
-    pub(super) fn plan_install(&self, seen: &ObservedMemberServer) -> Result<InstallPlan, MemberApplyError> {
-        self.plan_install_with_hosts(seen, &[])
+    pub(super) fn plan_install(&self, observed: &ObservedMemberServer) -> Result<InstallPlan, MemberApplyError> {
+        self.plan_install_with_hosts(observed, &[])
     }
 
-    /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
+    /// Compares the server's desired state with the observed one, for a member whose peer certificate must also be
+    /// valid for `hosts`.
     pub(super) fn plan_install_with_hosts(
         &self,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         hosts: &[String],
     ) -> Result<InstallPlan, MemberApplyError> {
         // An installed member can still be changed. Its refresh warns.
-        if let Some(tmpfiles_rule) = seen
+        if let Some(tmpfiles_rule) = observed
             .tmpfiles_lockout_rule
             .clone()
-            .filter(|_| seen.configuration.is_none() || seen.inaccessible_path_message.is_some())
+            .filter(|_| observed.configuration.is_none() || observed.inaccessible_path_message.is_some())
         {
             let server = self.member.server.clone();
             return Err(MemberApplyError::PermissionsResetAtBoot {
                 server,
                 tmpfiles_rule,
-                is_already_inaccessible: seen.inaccessible_path_message.is_some(),
+                is_already_inaccessible: observed.inaccessible_path_message.is_some(),
             });
         }
-        if let Some(closed) = &seen.inaccessible_path_message {
+        if let Some(closed) = &observed.inaccessible_path_message {
             return Err(MemberApplyError::PathInaccessible {
                 server: self.member.server.clone(),
                 problem_and_remedy: remote_text::to_single_line(closed),
             });
         }
-        binary::check_binary_is_trusted(self.member, self.version, seen)?;
+        binary::check_binary_is_trusted(self.member, self.version, observed)?;
         let configuration = configuration::render_configs(self.decoded)?.normal;
-        let certificates = certificates::issue_certificates(self.decoded, self.ca_keys, seen, hosts)?;
+        let certificates = certificates::issue_certificates(self.decoded, self.ca_keys, observed, hosts)?;
         let (mut files, mut parts_needing_steps) = (Vec::new(), Vec::new());
-        let mut restart_reasons = BTreeSet::from_iter(seen.restart_pending.then_some(RestartReason::PendingRestart));
+        let mut restart_reasons =
+            BTreeSet::from_iter(observed.restart_pending.then_some(RestartReason::PendingRestart));
         for part in MEMBER_PARTS {
-            let found = part.compare(self.part_context(seen, &certificates))?;
+            let found = part.compare(self.part_context(observed, &certificates))?;
             restart_reasons.extend(
                 found
                     .restart_reason
@@ -141,15 +144,15 @@ impl MemberApply<'_> {
             parts_needing_steps.extend(found.needs_install_steps.then_some(part));
         }
         if self.plan_promised_no_restart
-            && seen.service == MemberServiceState::Running
-            && !seen.restart_pending
+            && observed.service == MemberServiceState::Running
+            && !observed.restart_pending
             && !restart_reasons.is_empty()
         {
             let reasons = restart_reasons.into_iter().collect();
             return Err(MemberApplyError::ChangedSincePlan(self.member.server.clone(), reasons));
         }
         Ok(InstallPlan {
-            is_up_to_date: parts_needing_steps.is_empty() && files.iter().all(|file| file.is_up_to_date(seen)),
+            is_up_to_date: parts_needing_steps.is_empty() && files.iter().all(|file| file.is_up_to_date(observed)),
             files,
             certificates,
             configuration,
@@ -174,12 +177,12 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Appends the steps that the differing parts take at this stage.
+    /// Extends a script with the steps that the differing parts take at this stage.
     fn add_part_steps(
         &self,
         script: Script,
         plan: Option<&InstallPlan>,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         stage: InstallStage,
     ) -> Result<Script, MemberApplyError> {
         let Some(plan) = plan else { return Ok(script) };
@@ -189,16 +192,18 @@ impl MemberApply<'_> {
             .filter(|part| part.install_stage() == stage);
         parts.try_fold(script, |script, part| {
             tracing::debug!(attributes = ?part.source_attributes(), "a part of the member differs");
-            part.add_install_steps(script, self.part_context(seen, &plan.certificates))
+            part.add_install_steps(script, self.part_context(observed, &plan.certificates))
         })
     }
 
-    /// Has the cluster's names kept in `/etc/hosts`, whatever else writes that file.
+    /// Extends a script so that it starts the watcher that keeps the cluster's names in `/etc/hosts`, whatever else
+    /// writes that file.
     pub(super) fn add_hosts_watcher_steps(&self, script: Script) -> Script {
         watcher::add_start_steps(script, self.topology, &self.member.server)
     }
 
-    /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.
+    /// Replaces the expired certificates on the server, and returns a new observation. This needs no restart, since
+    /// etcd reads them at each handshake.
     pub(super) async fn renew_expired_certificates(
         &self,
         host: &Host,
@@ -216,21 +221,21 @@ impl MemberApply<'_> {
         Ok(self.observe(host).await?)
     }
 
-    /// Uploads the programs to a server of this cluster, before the member takes any turn. Returns the time for that, which is not the member's: on a
-    /// slow line it takes longer than `timeouts` allows.
+    /// Uploads the binaries to a server of this cluster before the member takes its turn. Returns the time that took,
+    /// which does not count against `timeouts`: on a slow line it would exceed them.
     pub(super) async fn upload_binaries_early(&self, host: &Host) -> Result<Duration, MemberApplyError> {
         if self.member.binary.as_ref().is_none_or(|binary| binary.upload.is_none()) {
             return Ok(Duration::ZERO);
         }
-        let (began, seen) = (Instant::now(), self.observe(host).await?);
-        if seen.cluster_token.as_deref() == Some(self.member.cluster.token())
-            && self.expected_binary.needs_install(self.version, &seen)
+        let (began, observed) = (Instant::now(), self.observe(host).await?);
+        if observed.cluster_token.as_deref() == Some(self.member.cluster.token())
+            && self.expected_binary.needs_install(self.version, &observed)
         {
             binary::install_binaries(
                 host,
                 self.member,
                 self.version,
-                &seen,
+                &observed,
                 &self.expected_binary,
                 self.time_remaining(),
             )
@@ -239,57 +244,59 @@ impl MemberApply<'_> {
         Ok(began.elapsed())
     }
 
-    /// Brings etcd's programs if they are not there, and returns what is there then.
+    /// Installs etcd's binaries if the server lacks the right ones, and returns an up-to-date observation.
     pub(super) async fn ensure_binaries_installed(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
-        let bring = self.expected_binary.needs_install(self.version, seen);
+        let bring = self.expected_binary.needs_install(self.version, observed);
         if bring {
             binary::install_binaries(
                 host,
                 self.member,
                 self.version,
-                seen,
+                observed,
                 &self.expected_binary,
                 self.time_remaining(),
             )
             .await?;
         }
-        // The unit names the executable, whose place may only be known now; and what is there now is what a process is compared with.
-        match seen.binary_version.is_none() || bring {
+        // The unit names the executable, whose path may be known only now. A process is also compared with the binary
+        // that is installed now.
+        match observed.binary_version.is_none() || bring {
             true => Ok(self.observe(host).await?),
-            false => Ok(seen.clone()),
+            false => Ok(observed.clone()),
         }
     }
 
-    /// Brings everything into place and starts etcd, in one script; returns what is there then.
+    /// Writes the member's files and starts or restarts etcd as `start` says, in one script. Returns the observation
+    /// after that.
     pub(super) async fn install_and_start(
         &self,
         host: &Host,
         plan: &InstallPlan,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
         let as_it_is = start == StartMode::WithOldFiles;
         if !as_it_is {
-            let earlier = snapshots::test_bucket_if_changed(host, self.decoded, seen).await?;
+            let earlier = snapshots::test_bucket_if_changed(host, self.decoded, observed).await?;
             if let Some(file) = earlier.filter(|_| start == StartMode::Bootstrap) {
                 self.earlier_cluster_snapshot.get_or_init(|| file);
             }
         }
-        let seen = &match as_it_is {
-            true if seen.binary_version.is_none() => self.observe(host).await?,
-            true => seen.clone(),
-            false => self.ensure_binaries_installed(host, seen).await?,
+        let observed = &match as_it_is {
+            true if observed.binary_version.is_none() => self.observe(host).await?,
+            true => observed.clone(),
+            false => self.ensure_binaries_installed(host, observed).await?,
         };
         let unchanged = plan.is_up_to_date || as_it_is;
         let plan = if unchanged {
             None
         } else {
-            Some(self.plan_install(seen)?)
+            Some(self.plan_install(observed)?)
         };
         let is_down = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
         let mut script = Script::new("installing the member").timeout(self.time_remaining());
@@ -303,14 +310,14 @@ impl MemberApply<'_> {
             .include(MOUNT_FUNCTIONS)
             .include(CREATE_USER_AND_DIRS_SCRIPT)
             .include(PREPARE_DATA_DIR_SCRIPT);
-        // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it
-        // by itself meanwhile.
+        // With the marker, the next run knows that a restart is still due if this one is interrupted between the files
+        // and the start, even if the server has started the member in the meantime.
         let starts = matches!(
             start,
             StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData
         );
         let marks = start == StartMode::Restart || (starts && plan.is_some());
-        // A new member whose options and authorities are all the provider's has nothing that etcd could refuse.
+        // A new member whose options and CAs are all the provider's has nothing that etcd could refuse.
         let is_new = matches!(start, StartMode::Bootstrap | StartMode::Join);
         let tls = self.member.cluster.tls.as_ref();
         let given = tls.is_some_and(|tls| {
@@ -323,7 +330,7 @@ impl MemberApply<'_> {
                 script = script.write_file(&pending);
             }
             if asks {
-                script = self.add_config_check_steps(script, plan, seen)?;
+                script = self.add_config_check_steps(script, plan, observed)?;
             }
         }
         if let Some(file) = self.ownership_claim.file_to_install(self.layout.etc_dir().as_str()) {
@@ -343,12 +350,12 @@ impl MemberApply<'_> {
         if marks {
             script = script.write_file(&pending);
         }
-        // Those that etcd was asked with are there.
+        // The files that etcd checked the configuration with are already written.
         let is_there = |file: &&DesiredFile| asks && self.layout.is_pki_file(&file.path);
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.add_write_steps(script, self.layout);
         }
-        script = self.add_part_steps(script, plan.as_ref(), seen, InstallStage::BeforePermit)?;
+        script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::BeforePermit)?;
         if let (StartMode::Join, Some(survey)) = (start, survey) {
             let joining = configuration::join_config_file(self.decoded, survey)?;
             script = joining.add_write_steps(script, self.layout);
@@ -360,15 +367,15 @@ impl MemberApply<'_> {
                 script = script.write_file(&root_only_file(path, token));
             }
         }
-        let restores = match &seen.restore_instructions {
+        let restores = match &observed.restore_instructions {
             Some(order) if start == StartMode::Bootstrap => Some(order),
             _ => None,
         };
         if let Some(order) = restores {
-            script = self.add_restore_steps(script, order, seen)?;
+            script = self.add_restore_steps(script, order, observed)?;
         }
-        script = self.add_part_steps(script, plan.as_ref(), seen, InstallStage::BeforeStart)?;
-        let restarts_enabled = start == StartMode::Restart && seen.service_is_enabled;
+        script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::BeforeStart)?;
+        let restarts_enabled = start == StartMode::Restart && observed.service_is_enabled;
         script = script.set("restarts_enabled", if restarts_enabled { "yes" } else { "" });
         script = script.line(include_str!("enable.sh"));
         if start == StartMode::Bootstrap {
@@ -387,7 +394,7 @@ impl MemberApply<'_> {
                 )
                 .include(START_MEMBER_SCRIPT);
         }
-        script = self.add_part_steps(script, plan.as_ref(), seen, InstallStage::AfterStart)?;
+        script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::AfterStart)?;
         script = self.add_hosts_watcher_steps(script);
         if start == StartMode::Restart {
             script = script.line("remove_unused \"$before\"");
@@ -399,9 +406,9 @@ impl MemberApply<'_> {
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         // The ports are the member's own now, and the binary is what it was.
-        let after = self.run_and_observe(host, script, seen).await?;
-        // The same process runs the same program.
-        let running_binary_checksum = seen
+        let after = self.run_and_observe(host, script, observed).await?;
+        // The process was not restarted, so it still runs the same binary.
+        let running_binary_checksum = observed
             .running_binary_checksum
             .clone()
             .filter(|_| start == StartMode::KeepRunning);
@@ -416,10 +423,10 @@ impl MemberApply<'_> {
         &self,
         host: &Host,
         script: Script,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
-        // The checksum of a new member's program is computed now, while etcd elects a leader.
-        let binary = match seen.binary_checksum {
+        // The checksum of a new member's binary is computed now, while etcd elects a leader.
+        let binary = match observed.binary_checksum {
             None => binary::configured_location(self.member, self.version),
             Some(_) => String::new(),
         };
@@ -431,16 +438,16 @@ impl MemberApply<'_> {
         let script = observe::add_observe_steps(script, self.member, self.layout, look);
         let output = host.run_checked(&script).await?;
         self.check_config_was_accepted(&output)?;
-        Ok(observation::parse_observation(&output).with_binary_info_from(seen))
+        Ok(observation::parse_observation(&output).with_binary_info_from(observed))
     }
 
-    /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member
-    /// that runs takes them as they are. If it does not accept it, the script ends.
+    /// Extends a script so that etcd checks the desired configuration, and the script ends if etcd rejects it. Only the
+    /// certificate files are written before that: the check reads them, and a running member accepts them as they are.
     pub(super) fn add_config_check_steps(
         &self,
         mut script: Script,
         plan: &InstallPlan,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
         let trust = |file: &&DesiredFile| self.layout.is_pki_file(&file.path);
         for file in plan.files.iter().filter(trust) {
@@ -451,12 +458,12 @@ impl MemberApply<'_> {
             mode: 0o640,
             contents: dry_run::to_dry_run_configuration(&plan.configuration).into(),
         };
-        let arch = binary::server_arch(&self.member.server, seen)?;
+        let arch = binary::server_arch(&self.member.server, observed)?;
         let script = script
             .set("check", &file.path)
             .set(
                 "program",
-                binary::executable_path(self.member, self.version, seen)?.as_str(),
+                binary::executable_path(self.member, self.version, observed)?.as_str(),
             )
             .set("arch", arch.to_string())
             .include(dry_run::DRY_RUN_FUNCTIONS);
@@ -464,8 +471,11 @@ impl MemberApply<'_> {
         Ok(script.line("if ! ask_etcd; then rm -f \"$check\"; exit 0; fi\nrm -f \"$check\""))
     }
 
+    /// Reads the result of etcd's configuration check from a script's output.
+    ///
     /// # Errors
-    /// If etcd could not be run, or did not accept the configuration.
+    ///
+    /// If etcd could not be run, or rejected the configuration.
     pub(super) fn check_config_was_accepted(&self, output: &Output) -> Result<(), MemberApplyError> {
         if let Some(why) = dry_run::execution_error(output) {
             return Err(MemberApplyError::Binary(BinaryError::NotExecutable {
@@ -483,12 +493,13 @@ impl MemberApply<'_> {
         dry_run::configuration_error(output).map_or(Ok(()), |cause| Err(refused(cause)))
     }
 
-    /// Makes the member's data of the snapshot that lies on its server, unless an earlier run did.
+    /// Extends a script so that it restores the member's data from the snapshot on its server, unless an earlier run
+    /// did.
     fn add_restore_steps(
         &self,
         script: Script,
         order: &RestoreInstructions,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
         if let Some(required_minor_version) = order
             .min_minor_version
@@ -500,8 +511,8 @@ impl MemberApply<'_> {
                 required_minor_version,
             });
         }
-        let executable = binary::executable_path(self.member, self.version, seen)?;
-        let folder = executable.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
+        let executable = binary::executable_path(self.member, self.version, observed)?;
+        let dir = executable.as_str().rsplit_once('/').map_or("", |(dir, _)| dir);
         // A rollback does not ask for the bump by name, and its plan has warned.
         let bumps = !order.starts_as_only_member || restore::can_bump_revision(self.version);
         let bump = order.bump_revision.filter(|_| bumps).map(|bump| bump.to_string());
@@ -511,7 +522,7 @@ impl MemberApply<'_> {
         };
         Ok(script
             .set("cluster", &self.member.cluster.name)
-            .set("tool", format!("{folder}/{}", restore::restore_tool_name(self.version)))
+            .set("tool", format!("{dir}/{}", restore::restore_tool_name(self.version)))
             .set("snapshot", &order.snapshot_path)
             .set("bump", bump.unwrap_or_default())
             .set("name", &self.member.server)
@@ -521,15 +532,18 @@ impl MemberApply<'_> {
             .include(RESTORE_SNAPSHOT_SCRIPT))
     }
 
-    /// How long this founder lets the first one start before it. etcd asks every founder, one after the other, whether the cluster is there
-    /// already (`getClusterFromRemotePeers`): one that does not listen yet refuses at once, one that listens and does not serve yet costs a
-    /// second. The first one meets refusals only, and the others ask it first, as peer URLs are asked in their order.
+    /// Returns how long this initial member waits so that the first one starts before it.
+    ///
+    /// etcd asks every initial member, one after the other, whether the cluster already exists
+    /// (`getClusterFromRemotePeers`). One that does not listen yet refuses at once, but one that listens and does not
+    /// serve yet costs a second. The first member meets only refusals, and the others ask it first, since peer URLs are
+    /// queried in order.
     fn bootstrap_start_delay(&self) -> Duration {
-        let founders: BTreeSet<String> = self.member.remaining_initial_members().into_iter().collect();
-        if founders.first() == Some(&self.member.server) {
+        let initial_members: BTreeSet<String> = self.member.remaining_initial_members().into_iter().collect();
+        if initial_members.first() == Some(&self.member.server) {
             return Duration::ZERO;
         }
-        let others = u32::try_from(founders.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let others = u32::try_from(initial_members.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let cluster = &self.member.cluster;
         // A heartbeat is about a round trip.
         let heartbeat = cluster

@@ -1,11 +1,12 @@
-//! What the members of a cluster say about the room for another one.
+//! Collects the database sizes and quotas that decide whether another member can join.
 
 use crate::core::membership::joining::JoinPreconditions;
 use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
-/// For a member with this quota, if it is known. The others are asked for theirs only if the data does not fit.
+/// Returns the database size and the quotas that decide whether a member with this `quota` (`None` if unknown) can
+/// join. The other members' quotas are queried only if the database does not fit into it.
 pub(crate) async fn query_join_preconditions(
     etcd_client: &EtcdClient<'_>,
     quota: Option<u64>,
@@ -21,7 +22,7 @@ pub(crate) async fn query_join_preconditions(
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
         let metrics = etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
         let smallest = metrics.values().filter_map(|metrics| metrics.quota_bytes).min();
-        // Members without an alarm have room, also if they don't say how much.
+        // Members without an alarm are below their quota, even if they don't report it.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());
         facts.min_existing_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));
     }

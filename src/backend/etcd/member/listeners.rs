@@ -14,13 +14,13 @@ impl MemberApply<'_> {
     }
 
     pub(super) async fn refuses_joining_servers(&self, survey: &Survey) -> bool {
-        let answering = survey.member_list.healthy_servers();
+        let responding = survey.member_list.healthy_servers();
         let others = self
             .member
             .cluster
             .servers
             .keys()
-            .filter(|name| !answering.contains(*name));
+            .filter(|name| !responding.contains(*name));
         let dials = others.map(|from| self.peers_refusing_dials_from(survey, from, [self.member.server.clone()]));
         join_all(dials).await.iter().any(|refusing| !refusing.is_empty())
     }
@@ -38,12 +38,14 @@ impl MemberApply<'_> {
             .into_iter()
             .filter_map(|to| self.cross_network_dial_target(survey, from, to))
             .collect();
-        let mut dialled = dial_peers(self.connections, server, &targets).await;
-        dialled.retain(|_, outcome| *outcome == DialResult::Refused);
-        dialled.into_keys().collect()
+        let mut dialed = dial_peers(self.connections, server, &targets).await;
+        dialed.retain(|_, outcome| *outcome == DialResult::Refused);
+        dialed.into_keys().collect()
     }
 
-    /// The port is that of the member list, since the planned one may need a restart too. With two peer URLs, it is not known.
+    /// Returns the address and port at which `from` dials the member `name` in another network. The port is the one in
+    /// the member list, since the planned one may need a restart first. `None` within one network, for an
+    /// `outbound_only` peer, or if the member has two peer URLs.
     fn cross_network_dial_target(&self, survey: &Survey, from: &str, name: String) -> Option<DialTarget> {
         let (own, peer) = (
             self.topology.find_server(from).ok()?.1,

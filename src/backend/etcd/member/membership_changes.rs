@@ -1,5 +1,5 @@
-//! The changes of the member list that bringing a member up may need, through whichever other member answers.
-//! [`crate::core::membership::member`] says which and when.
+//! The changes of the member list that a member's create or update may need, made through any other member that
+//! responds. [`crate::core::membership::member`] decides which, and when.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,20 +25,20 @@ use crate::host::{Host, RunError, Script};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberApply<'_> {
-    /// Which peer URLs the member list has of this member.
+    /// Compares this member's peer URLs in the member list with the desired one.
     pub(super) fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
         match (own_member_list_entry(survey), self.own_peer_url()) {
             // A member keeps its previous peer URLs until its adoption is complete.
-            (Some(own), Ok(wanted))
+            (Some(own), Ok(desired))
                 if self.member.cluster.adopted_from.is_none() || self.address_changes.listed_peer_url_may_differ =>
             {
-                ListedPeerUrls::compare(&own.peer_urls, &wanted)
+                ListedPeerUrls::compare(&own.peer_urls, &desired)
             }
             _ => ListedPeerUrls::OnlyDesired,
         }
     }
 
-    /// Adds the wanted peer URL to what the member list has of it.
+    /// Adds the desired peer URL to this member's entry in the member list.
     pub(super) async fn add_peer_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let Some(own) = own_member_list_entry(survey) else {
             return Ok(());
@@ -48,7 +48,7 @@ impl MemberApply<'_> {
             .await
     }
 
-    /// Makes the wanted peer URL the only one.
+    /// Makes the desired peer URL this member's only one in the member list.
     pub(super) async fn remove_old_peer_urls(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let Some(own) = own_member_list_entry(survey) else {
             return Ok(());
@@ -65,10 +65,10 @@ impl MemberApply<'_> {
         id: u64,
         urls: &[String],
     ) -> Result<(), MemberApplyError> {
-        let wanted: BTreeSet<&String> = urls.iter().collect();
+        let desired: BTreeSet<&String> = urls.iter().collect();
         let changed = |members: &[Member]| {
             let own = members.iter().find(|one| one.id == id);
-            own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == wanted)
+            own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == desired)
         };
         let update = || survey.api.member_update(id, urls, QUERY_TIMEOUT);
         self.change_list_until_confirmed(what, &survey.voter_apis, changed, update)
@@ -87,7 +87,7 @@ impl MemberApply<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    /// Keeps the data of a member that was taken out of the cluster aside.
+    /// Stops a member that was removed from the cluster, and moves its data aside.
     pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), RunError> {
         let script = Script::new("moving the removed member's data aside")
             .set("unit", self.layout.unit_name())
@@ -101,7 +101,8 @@ impl MemberApply<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
+    /// Removes a member from the member list: this member's old entry after it lost its data, or a learner that never
+    /// became a voter.
     pub(crate) async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.member_list.own_id {
             true => "removing the old member from the cluster",
@@ -136,7 +137,8 @@ impl MemberApply<'_> {
             .map_err(|_| MemberApplyError::Interrupted { is_running: false })
     }
 
-    /// Waits until the other members have read their hosts files again. If a server does not report its file's age, this waits the full time.
+    /// Waits until the other members have read their hosts files again. If a server does not report its file's age,
+    /// this waits the full time.
     async fn wait_for_hosts_cache_expiry(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
@@ -152,7 +154,8 @@ impl MemberApply<'_> {
         self.connections.sleep_unless_stopped(wait).await
     }
 
-    /// Whether another listed member answers with other members than the survey has. Each gives its own view, also without a leader.
+    /// Whether another listed member reports a member list that differs from the survey's. Each member returns its own
+    /// copy, even without a leader.
     pub(super) async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
         let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
         let others = survey
@@ -167,8 +170,8 @@ impl MemberApply<'_> {
         lists.into_iter().flatten().any(|list| list != ids(&survey.members))
     }
 
-    /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
-    /// which fails with access control (before 3.5.28 and 3.6.6).
+    /// Promotes a learner to a voter once it has caught up. Only the leader knows whether it has. A follower forwards
+    /// the request without credentials, which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         let what = match Some(id) == survey.member_list.own_id {
             true => "promoting the learner to a voter",

@@ -1,4 +1,4 @@
-//! Observes and changes a member of `etcd_member` on its server.
+//! Observes and changes the member of an `etcd_member` resource on its server.
 
 mod adopt;
 pub(crate) mod apply_context;
@@ -46,7 +46,7 @@ const PREPARE_DATA_DIR_SCRIPT: Fragment =
     Fragment::commands(include_str!("prepare_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 const RESTART_VARIABLES_SCRIPT: Fragment = Fragment::commands(include_str!("restart.sh"), &[READ_CONFIG_FUNCTIONS]);
 
-/// A member with what follows from it.
+/// A member's model, with the topology, file layout and etcd version that are derived from it.
 pub(crate) struct DecodedMember {
     pub member: MemberModel,
     pub topology: Topology,
@@ -54,7 +54,7 @@ pub(crate) struct DecodedMember {
     pub version: Version,
 }
 
-/// A member's key in this process, independent of the Terraform object that owns it.
+/// Returns the key that identifies a member within this process, whichever Terraform object owns it.
 pub(crate) fn member_resource_key(token: &str, server: &str) -> String {
     format!("member {token}/{server}")
 }

@@ -1,4 +1,4 @@
-//! The values that follow from a member's configuration.
+//! The values that are derived from a member's configuration.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,13 +19,13 @@ use crate::fleet::members::survey::{Survey, survey_for_member};
 pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
 
 impl MemberModel {
-    /// In bytes.
+    /// Returns the member's backend quota in bytes: the one in `config`, or else etcd's default.
     pub(crate) fn quota_bytes(&self) -> u64 {
         let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));
         effective_quota_bytes(option.map(String::as_str))
     }
 
-    /// The refusal of 3.6 for data of etcd's second API, with commands for this member's server.
+    /// Returns the refusal to upgrade to 3.6 with data of etcd's v2 API, with commands for this member's server.
     pub(crate) fn v2_data_refusal(&self, layout: &Layout) -> VersionRefusal {
         let (pki, port) = (layout.pki_dir(), self.server().map_or(0, |server| server.client_port));
         let (curl, scheme) = match self.cluster.tls_enabled() {
@@ -39,7 +39,7 @@ impl MemberModel {
         VersionRefusal::HasV2Data { curl, url }
     }
 
-    /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
+    /// Queries all members of this member's cluster. `None` if none of them responds with a leader.
     pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
         survey_for_member(etcd_client, &self.server, self.adopted_member_id(), topology).await
     }
@@ -48,7 +48,8 @@ impl MemberModel {
         self.cluster.servers.get(&self.server)
     }
 
-    /// etcd's ID of it, where it is known and matters: where the member list may not have its name.
+    /// Returns the member's etcd ID from the state, only in an adopted cluster, whose member list may not have the
+    /// member's name.
     pub fn adopted_member_id(&self) -> Option<u64> {
         self.cluster.adopted_from.as_ref()?;
         u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
@@ -60,7 +61,7 @@ impl MemberModel {
             .unwrap_or_else(|| default_data_dir(&self.cluster.name))
     }
 
-    /// How long before their end certificates are issued again.
+    /// Returns how long before their expiry the member's certificates are renewed.
     pub fn renewal_window(&self) -> time::Duration {
         self.renew_before
             .as_deref()
@@ -76,16 +77,16 @@ impl MemberModel {
         self.cluster.initial_members()
     }
 
-    /// Whether the cluster's servers are those that found it.
+    /// Whether the cluster's servers are exactly its initial members.
     pub fn servers_are_initial_members(&self) -> bool {
         self.cluster.servers.keys().eq(&self.initial_members())
     }
 
-    /// The founders whose servers are the cluster's still.
+    /// Returns the initial members whose servers are still in the cluster.
     pub fn remaining_initial_members(&self) -> BTreeSet<String> {
-        let mut founders = self.initial_members();
-        founders.retain(|founder| self.cluster.servers.contains_key(founder));
-        founders
+        let mut initial_members = self.initial_members();
+        initial_members.retain(|initial_member| self.cluster.servers.contains_key(initial_member));
+        initial_members
     }
 }
 
@@ -105,15 +106,15 @@ impl ScheduledSnapshotsModel {
     }
 }
 
-/// How long before their end certificates are issued again, unless the configuration says otherwise.
+/// How long before their expiry certificates are renewed, unless `renew_before` is set.
 const DEFAULT_RENEWAL_WINDOW: time::Duration = time::Duration::days(60);
 
-/// A duration such as `60d`.
+/// Parses a value of `renew_before`, such as `60d`.
 pub(crate) fn parse_renewal_window(text: &str) -> Option<time::Duration> {
     time::Duration::try_from(MEMBER_RENEW_BEFORE_RANGE.parse(text).ok()?).ok()
 }
 
-/// Where a member's data is unless the configuration says otherwise.
+/// Returns a member's data directory for when `data_dir` is not set.
 pub(crate) fn default_data_dir(cluster: &str) -> String {
     format!("/var/lib/etcd/{cluster}")
 }

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use crate::core::topology::{Endpoint, Topology};
 
-/// The connections that a member has to open again.
+/// The address changes because of which a member has to open its peer connections again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressChanges {
-    /// The peers that it dials at another address than before, by name, and where.
+    /// The new endpoint of each peer that the member dials at a different address than before, by name.
     pub moved_peers: BTreeMap<String, Endpoint>,
-    /// Those of them that may be at their previous port still, or at the wanted one already, and their previous ports.
+    /// The previous ports of the moved peers that may still listen there, or already on their desired port.
     pub previous_peer_ports: BTreeMap<String, u16>,
-    /// Whether its own address changed. Connections from the old address, or through a NAT with it, may be stale.
+    /// Whether the member's own address changed. Connections from the old address, or through a NAT with it, may be
+    /// stale.
     pub own_address_changed: bool,
-    /// Whether the member list may have another peer URL of it than the wanted one.
+    /// Whether the member list may have a peer URL for this member that is not the desired one.
     pub listed_peer_url_may_differ: bool,
 }
 
@@ -23,7 +24,7 @@ impl AddressChanges {
     }
 }
 
-/// Where the member dials its peers.
+/// Returns the endpoint at which the member dials each of its peers, by name.
 pub(crate) fn peer_endpoints(member: &str, topology: &Topology) -> BTreeMap<String, Endpoint> {
     let peers = topology.servers().keys().map(ToString::to_string);
     let peers = peers.filter(|name| name != member);

@@ -1,4 +1,4 @@
-//! What a member's server has, as the observing script reports it.
+//! The observed state of a member on its server, as `observe.sh` reports it.
 
 use std::collections::BTreeMap;
 
@@ -17,60 +17,63 @@ use crate::fleet::members::removal_outcome::was_left_running;
 use crate::fleet::servers::{mounts, ports};
 use crate::host::{Output, ServiceState, missing_mount, remote_text, tmpfiles};
 
-/// After several restarts, a process may end once more until it is so many seconds old.
+/// The age in seconds up to which a process counts as recently started. After several restarts, such a process may
+/// still exit again.
 const RECENT_START_SECS: f64 = 60.0;
 
+/// The observed state of a member's files, data, binary and service on its server.
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedMemberServer {
     pub bootstrap_permit_token: Option<String>,
-    /// The peer URLs that it was issued for, in the form of `initial-cluster`.
+    /// The peer URLs that the bootstrap permit was issued for, in the form of `initial-cluster`.
     pub permit_initial_cluster: Option<String>,
-    /// The snapshot that it is to start with.
+    /// The instructions to restore a snapshot, if the member is to bootstrap from one.
     pub restore_instructions: Option<RestoreInstructions>,
-    /// The token of the cluster that its data was made for from a snapshot.
+    /// The token of the cluster for which the member's data was restored from a snapshot.
     pub restored_for_token: Option<String>,
-    /// The token that is written down.
+    /// The cluster token in the server's token file.
     pub cluster_token: Option<String>,
-    /// Whether its file has a whole line.
+    /// Whether the token file has a complete line, so that it is not truncated.
     pub token_line_is_complete: bool,
-    /// The IDs in its data, where [`Self::member_id_in_data`] was read.
+    /// The cluster ID and member ID in the member's data, if [`Self::member_id_in_data`] was read.
     pub ids_in_data: Option<ClusterAndMemberId>,
-    /// A mount point for its data at which nothing is mounted.
+    /// A mount point for the member's data at which nothing is mounted.
     pub unmounted_mount_point: Option<String>,
     /// A mount point inside the data of a member that does not run.
     pub nested_mount_point: Option<String>,
-    /// The object of Terraform's that it belongs to.
+    /// The Terraform object that owns the member.
     pub owning_object: Option<TerraformObjectId>,
     pub data: DataDirState,
     pub service: MemberServiceState,
-    /// Whether its process ends again and again.
+    /// Whether the member's process keeps exiting and being restarted.
     pub is_crash_looping: bool,
-    /// Whether its process was started a moment ago.
+    /// Whether the member's process was started less than a minute ago.
     pub started_recently: bool,
-    /// Which process it is, and how often systemd has started it again.
+    /// The member's current process, with the number of its restarts by systemd.
     pub process: Option<ServiceProcess>,
-    /// Whether it was to be restarted for files that are in place, and the run was cut off before.
+    /// Whether an interrupted run has written files that the member still has to be restarted for.
     pub restart_pending: bool,
-    /// `net.ipv4.tcp_retries2`, where an apply has set it.
+    /// The server's `net.ipv4.tcp_retries2`, if an apply has set it.
     pub tcp_retries2: Option<i64>,
     pub scheduled_snapshots: ObservedSnapshotSchedule,
-    /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
+    /// Whether the member's adoption from its foreign service has begun and is not finished.
     pub adoption_is_unfinished: bool,
     pub handover: UnfinishedAdoption,
     /// Whether a member on this server was adopted, this one or an earlier one.
     pub was_adopted: bool,
     pub other_installation: OtherInstallation,
-    /// The state of its foreign service, if one of that name exists.
+    /// The state of the service that the member is adopted from, if the server has a service of that name.
     pub foreign_service: Option<ForeignService>,
-    /// Whether it was stopped when no other member of its cluster was left, with its data in place.
+    /// Whether the member's delete stopped it and kept its data in place, because no other member of its cluster was
+    /// left.
     pub is_stopped_with_data: bool,
-    /// Whether its delete left it running, since its cluster may stay.
+    /// Whether the member's delete left it running, since its cluster may stay.
     pub was_left_running_by_delete: bool,
-    /// The other data directory that its files are for, if that has a member's data.
+    /// The data directory that the installed files name, if it is not the desired one and has member data.
     pub other_data_dir: Option<String>,
     /// Whether the service starts at boot.
     pub service_is_enabled: bool,
-    /// Whether root does not find `etcdctl-<cluster>`, and a folder could have it.
+    /// Whether the wrapper `etcdctl-<cluster>` is missing from root's path, although a directory on it could hold it.
     pub lacks_etcdctl_wrapper: bool,
     pub leader_timer_drift: Option<DriftKind>,
     /// Whether the binary has no `etcdctl` next to it.
@@ -78,49 +81,51 @@ pub(crate) struct ObservedMemberServer {
     pub reconnect_service: ObservedReconnect,
     /// The file that the running process was started from.
     pub process_executable: Option<String>,
-    /// Whether the file of the process was replaced since it was started.
+    /// Whether the file that the running process was started from has been replaced since.
     pub executable_was_replaced: bool,
-    /// The version that runs then, as the member itself says.
+    /// The version that the running member reports. It is queried only if its executable was replaced.
     pub running_version: Option<String>,
-    /// The version that a member which does not run ran last.
+    /// The version of etcd that a stopped member ran last.
     pub last_run_version: Option<String>,
-    /// The member ID in its data. Of a running member, only [`Look::data_id`] reads it.
+    /// The member ID in the member's data. For a running member, it is read only with
+    /// [`ObserveOptions::read_member_id_from_wal`].
     pub member_id_in_data: Option<u64>,
-    /// Another process that has one of the member's ports.
+    /// A port of the member that another process has, and that process.
     pub port_in_use: Option<(u16, String)>,
-    /// Whether it runs, and no connection to its peer port is open. Only [`Look::callers`] finds that out.
+    /// Whether the member runs, and no connection to its peer port is open. Checked only with
+    /// [`ObserveOptions::check_incoming_peers`].
     pub has_no_incoming_peers: bool,
-    /// SHA-256 of the files that were asked for, by path.
+    /// The SHA-256 of each requested file that exists, by path.
     pub file_checksums: BTreeMap<String, String>,
-    /// The processor, as `uname -m` says.
+    /// The server's processor type, as `uname -m` prints it.
     pub uname_machine: String,
-    /// Where the binary is, links followed.
+    /// The path of the etcd binary, with symlinks resolved.
     pub binary_path: Option<String>,
-    /// The version that the binary says it is; empty where the path is there and is no etcd.
+    /// The version that the binary reports. Empty if the file exists and is not etcd.
     pub binary_version: Option<String>,
     /// The SHA-256 of the binary.
     pub binary_checksum: Option<String>,
-    /// The SHA-256 of what the process runs, where that was started from the binary's place.
+    /// The SHA-256 of the running process's executable, if it was started from the binary's path.
     pub running_binary_checksum: Option<String>,
-    /// The path, owner and mode of a program or parent folder that users other than root can change.
+    /// The path, owner and mode of the binary or a parent directory, if a user other than root can modify it.
     pub non_root_writable_path: Option<String>,
-    /// Whether the provider's binaries go to their second place on this server.
+    /// Whether the provider installs binaries in its fallback directory on this server.
     pub uses_fallback_binary_dir: bool,
-    /// A path that the member's user needs and can't use, with the remedy.
+    /// A message about a path that the member's user needs and can't access, with the remedy.
     pub inaccessible_path_message: Option<String>,
-    /// The same for the member's own directories.
+    /// A message about one of the member's own directories whose owner has changed, with the remedy.
     pub wrong_owner_message: Option<String>,
     pub tmpfiles_lockout_rule: Option<tmpfiles::LockoutRule>,
     /// Whether the binary is a script.
     pub binary_is_script: bool,
     pub configuration: Option<String>,
-    /// Certificates in PEM, by file name without ending.
+    /// The server's certificates in PEM, by file name without extension.
     pub certificates: BTreeMap<String, String>,
-    /// A certificate to talk to etcd with, where it was asked for.
+    /// The server's client certificate for connecting to etcd, if the observation requested it.
     pub borrowed_certificate: Option<BorrowedCertificate>,
 }
 
-/// A process of the member's service, told from its next one.
+/// Identifies a process of the member's service, so that a restart can be detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServiceProcess {
     pid: String,
@@ -145,13 +150,13 @@ pub(crate) struct ForeignService {
 }
 
 impl ObservedMemberServer {
-    /// Whether its foreign service runs it still.
+    /// Whether the service that the member is adopted from is still running.
     pub(crate) fn foreign_service_is_running(&self) -> bool {
         self.foreign_service
             .is_some_and(|foreign_service| foreign_service.is_running)
     }
 
-    /// Fills in the binary and the processor from `before`, if this observation skipped them.
+    /// Fills in the facts about the binary from the earlier observation `before`, if this one skipped them.
     pub(crate) fn with_binary_info_from(self, before: &ObservedMemberServer) -> Self {
         Self {
             lacks_etcdctl: self.lacks_etcdctl || (self.binary_path.is_none() && before.lacks_etcdctl),
@@ -166,50 +171,51 @@ impl ObservedMemberServer {
         }
     }
 
-    /// The peer URL in its configuration file, as this provider writes it.
+    /// Returns the peer URL in the member's configuration file, in the format that this provider writes.
     pub(super) fn configured_peer_url(&self) -> Option<&str> {
         let mut lines = self.configuration.as_deref()?.lines();
         let url = lines.find_map(|line| line.strip_prefix("initial-advertise-peer-urls:"))?;
         Some(url.trim().trim_matches('"'))
     }
 
-    /// The data directory in its configuration file.
+    /// Returns the data directory in the member's configuration file.
     pub(crate) fn configured_data_dir(&self) -> Option<String> {
         let options = yaml::parse_options(self.configuration.as_deref()?).ok()?;
         Some(options.get("data-dir")?.as_str()?.to_owned())
     }
 
-    /// Whether nothing of the member is there.
+    /// Whether the server has no trace of the member: no data, no configuration and no running service.
     pub(crate) fn was_never_installed(&self) -> bool {
         let taken_over = self.cluster_token.is_some() || !self.foreign_service_is_running();
         let no_data = self.data == DataDirState::Empty && self.unmounted_mount_point.is_none();
         no_data && self.configuration.is_none() && self.service == MemberServiceState::Stopped && taken_over
     }
 
-    /// Whether the file with the token is empty, or has only the start of this one.
+    /// Whether the token file is empty, or has only the start of `token`.
     pub(crate) fn token_file_is_damaged(&self, token: &str) -> bool {
         self.cluster_token
             .as_deref()
             .is_some_and(|text| is_damaged_token(text, self.token_line_is_complete, token))
     }
 
-    /// Whether it has a member's data and no token, as a new machine with the volume of an old one.
+    /// Whether the server has a stopped member's data and no token, like a new machine with the volume of an old one.
     pub(super) fn has_data_without_token(&self) -> bool {
         self.cluster_token.is_none()
             && self.data == DataDirState::MemberData
             && self.service != MemberServiceState::Running
     }
 
-    /// The minor version of etcd that a member which does not run ran last.
+    /// Returns the minor version of etcd that a stopped member ran last.
     pub(super) fn last_minor_version(&self) -> Option<u64> {
         let last = Version::parse(self.last_run_version.as_deref()?).ok()?;
         Some(last.major_minor().1)
     }
 
-    /// The file that the process was started from, if that is not `wanted`. One that was replaced since is it still.
-    pub(super) fn unexpected_executable(&self, wanted: &str) -> Option<&str> {
+    /// Returns the path that the process was started from, if it is not `desired`. A file that was replaced since the
+    /// start still counts as the same path.
+    pub(super) fn unexpected_executable(&self, desired: &str) -> Option<&str> {
         let started_from = self.process_executable.as_deref()?.trim_end_matches(" (deleted)");
-        (started_from != wanted).then_some(started_from)
+        (started_from != desired).then_some(started_from)
     }
 }
 
@@ -222,24 +228,24 @@ pub(crate) enum SnapshotSetting {
     Bucket,
 }
 
-/// The timer for snapshots, as the server has it.
+/// The observed state of the timer and the directory for scheduled snapshots on a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ObservedSnapshotSchedule {
     pub timer_drift: Option<DriftKind>,
     pub directory_exists: bool,
-    /// A mount point for the directory, at which nothing is mounted.
+    /// A mount point for the snapshot directory at which nothing is mounted.
     pub unmounted_mount_point: Option<String>,
-    /// An obstacle on this server: its setting, and the reason.
+    /// A problem that prevents scheduled snapshots on this server: the setting that it concerns, and the reason.
     pub blocking_problem: Option<(SnapshotSetting, String)>,
 }
 
 impl ObservedSnapshotSchedule {
     /// Parses the output of the observing script.
     pub(crate) fn from_output(output: &Output) -> Self {
-        let obstacle = |answer, at| Some((at, output.value(answer)?.to_owned()));
-        let blocking_problem = obstacle("snapshots.schedule", SnapshotSetting::Schedule)
-            .or_else(|| obstacle("snapshots.directory", SnapshotSetting::Directory))
-            .or_else(|| obstacle("snapshots.tools", SnapshotSetting::WholeAttribute));
+        let error = |answer, at| Some((at, output.value(answer)?.to_owned()));
+        let blocking_problem = error("snapshots.schedule", SnapshotSetting::Schedule)
+            .or_else(|| error("snapshots.directory", SnapshotSetting::Directory))
+            .or_else(|| error("snapshots.tools", SnapshotSetting::WholeAttribute));
         Self {
             timer_drift: timer_drift(ServiceState::snapshot_timer(output)),
             directory_exists: output.value("snapshots") == Some("there"),
@@ -250,7 +256,7 @@ impl ObservedSnapshotSchedule {
     }
 }
 
-/// Why a timer does not run, now or after a boot.
+/// Returns the drift of a timer that is stopped or would not start at boot, or `None` if it is running and enabled.
 fn timer_drift(timer: ServiceState<'_>) -> Option<DriftKind> {
     match timer.is_active() {
         true => (!timer.is_enabled()).then_some(DriftKind::UnitNotEnabled),
@@ -258,7 +264,7 @@ fn timer_drift(timer: ServiceState<'_>) -> Option<DriftKind> {
     }
 }
 
-/// Whether the member's process was started a moment ago.
+/// Whether the member's process was started less than [`RECENT_START_SECS`] ago.
 fn started_recently(output: &Output) -> bool {
     let started = ServiceState::main_unit(output).started_seconds_after_boot();
     let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
@@ -267,7 +273,8 @@ fn started_recently(output: &Output) -> bool {
         .is_some_and(|(started, now)| now - started < RECENT_START_SECS)
 }
 
-/// Whether systemd starts the member's process again and again. It has done so several times, and the next process is due or young.
+/// Whether systemd keeps restarting the member's process: it has done so several times, and the next process is
+/// starting or has just started.
 fn is_crash_looping(output: &Output) -> bool {
     let unit = ServiceState::main_unit(output);
     unit.was_restarted_often() && (unit.is_starting() || started_recently(output))
@@ -287,8 +294,8 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
     } else {
         MemberServiceState::Stopped
     };
-    let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
-    let mut seen = ObservedMemberServer {
+    let checksum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
+    let mut observed = ObservedMemberServer {
         bootstrap_permit_token: text("permit"),
         permit_initial_cluster: text("permit-peers"),
         restore_instructions: RestoreInstructions::parse(|key| {
@@ -329,7 +336,7 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         was_adopted: output.value("former-data").is_some(),
         other_installation: OtherInstallation {
             has_package: output.value("package").is_some(),
-            data_dir: text("former-data").filter(|folder| former.is_loaded() && !folder.is_empty()),
+            data_dir: text("former-data").filter(|dir| former.is_loaded() && !dir.is_empty()),
         },
         foreign_service: former.is_loaded().then(|| ForeignService {
             is_running: former.main_pid().is_some(),
@@ -351,13 +358,13 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
             .filter_map(|line| line.split_once(' '))
             // A damaged key counts as missing, and so is issued again.
             .filter(|(_, path)| !certificates::is_damaged_key(output, path))
-            .map(|(sum, path)| (path.to_owned(), sum.to_owned()))
+            .map(|(checksum, path)| (path.to_owned(), checksum.to_owned()))
             .collect(),
         uname_machine: text("machine").unwrap_or_default(),
         binary_path: text("binary-path"),
         binary_version: text("binary"),
-        binary_checksum: sum("binary-sum"),
-        running_binary_checksum: sum("running-sum"),
+        binary_checksum: checksum("binary-sum"),
+        running_binary_checksum: checksum("running-sum"),
         uses_fallback_binary_dir: output.value("binary-other-place").is_some(),
         inaccessible_path_message: text("closed"),
         wrong_owner_message: text("other-owner"),
@@ -368,13 +375,13 @@ pub(crate) fn parse_observation(output: &Output) -> ObservedMemberServer {
         certificates: certificates::all_reported_pems(output),
         borrowed_certificate: BorrowedCertificate::from_output(output),
     };
-    // A process of another place is told by that, and may be about to become etcd.
-    if seen
+    // A process from another path is detected by that path, and may be about to become etcd.
+    if observed
         .binary_path
         .as_deref()
-        .is_none_or(|path| seen.unexpected_executable(path).is_some())
+        .is_none_or(|path| observed.unexpected_executable(path).is_some())
     {
-        seen.running_binary_checksum = None;
+        observed.running_binary_checksum = None;
     }
-    seen
+    observed
 }

@@ -42,30 +42,32 @@ const OBSERVE_SCRIPT: Fragment = Fragment::commands(
     ],
 );
 
-/// The optional parts of an observation.
+/// Selects the optional parts of a member's observation.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ObserveOptions<'a> {
-    /// Where the binaries are to be; none of them is looked at where this is empty.
+    /// The file or directory of the binaries to inspect. If it is empty, no binary is inspected.
     pub binary_location: &'a str,
     /// Whether to skip the binary's checksum if the member has neither a process nor data.
     pub may_skip_binary_checksum: bool,
     /// Whether to take the checksums of the parts' files.
     pub checksum_files: bool,
-    /// Whether other processes have the member's ports.
+    /// Whether to look for other processes on the member's ports.
     pub check_ports_in_use: bool,
-    /// A certificate to talk to etcd with, and its key.
+    /// Whether to read the server's client certificate and key for connecting to etcd.
     pub borrow_certificate: bool,
-    /// Whether something on the server is in the way of what is wanted of it.
+    /// Whether to look for problems on the server that would prevent the install.
     pub checks_blockers: bool,
-    /// The member ID in the log of a running member too. Without a quorum, etcd may not answer with it.
+    /// Whether to read the member ID from the write-ahead log even if the member runs. Without a quorum, etcd may not
+    /// report its ID.
     pub read_member_id_from_wal: bool,
-    /// Whether any peer has a connection to the member.
+    /// Whether to check if any peer has a connection to the member.
     pub check_incoming_peers: bool,
 }
 
-/// Observes. Changes nothing.
+/// Observes a member's files, data and service on its server. Changes nothing.
 ///
 /// # Errors
+///
 /// If the script can't run.
 pub(crate) async fn observe(
     host: &Host,
@@ -78,7 +80,8 @@ pub(crate) async fn observe(
     Ok(parse_observation(&host.run_checked(&script).await?))
 }
 
-/// A script that observes when it has done what it did before: a round trip less. [`parse_observation`] reads its output.
+/// Extends a script so that it observes the member after its other steps, which saves a round trip.
+/// [`parse_observation`] reads the output.
 pub(crate) fn add_observe_steps(
     script: Script,
     member: &MemberModel,
@@ -94,8 +97,8 @@ pub(crate) fn add_observe_steps(
             None => ports,
         })
         .unwrap_or_default();
-    let dialled = member.server().filter(|_| look.check_incoming_peers);
-    let hex_port = dialled.map(|server| format!("{:04X}", server.peer_port));
+    let dialed = member.server().filter(|_| look.check_incoming_peers);
+    let hex_port = dialed.map(|server| format!("{:04X}", server.peer_port));
     let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !is_given);
     let former = member.cluster.adopted_from.as_deref();
@@ -132,7 +135,7 @@ pub(crate) fn add_observe_steps(
         .include(OBSERVE_SCRIPT)
 }
 
-/// The member's process now.
+/// Returns the member's current process, or `None` if it has none.
 pub(crate) async fn observe_process(
     host: &Host,
     layout: &Layout,

@@ -13,22 +13,22 @@ const FIND_OLD_LOG_ENTRIES_SCRIPT: Fragment =
     Fragment::commands(include_str!("old_entries.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 impl MemberApply<'_> {
-    /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
-    /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
-    /// "unmarshal should never fail").
+    /// Whether the member's log has entries that the desired version of etcd can't read. 3.7 does not know the v2 API
+    /// requests that a member up to 3.5 wrote when it started (its `apply.Apply` panics: "unmarshal should never
+    /// fail").
     pub(super) async fn has_pre_3_6_log_entries(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<bool, MemberApplyError> {
         if self.version.minor() < MinorVersion::V3_7 {
             return Ok(false);
         }
-        let runs = match &seen.last_run_version {
+        let runs = match &observed.last_run_version {
             Some(last) => Some(last.clone()),
             None => Box::pin(self.running_version()).await,
         };
-        // Where nothing says which version it is, the log does.
+        // If the member's version is unknown, the log decides.
         if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(MinorVersion::V3_6)) {
             return Ok(false);
         }
@@ -40,13 +40,14 @@ impl MemberApply<'_> {
         Ok(host.run_checked(&script).await?.value("old-entries").is_some())
     }
 
-    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
+    /// Restarts the member with a configuration that makes it write a raft snapshot at once, so that it never reads
+    /// older log entries again. Returns the observation after that.
     pub(super) async fn restart_for_raft_snapshot(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
-        let before = seen.configuration.as_deref().unwrap_or_default();
+        let before = observed.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
         let file = DesiredFile {
             path: self.layout.raft_snapshot_config_file().to_string(),
@@ -69,7 +70,7 @@ impl MemberApply<'_> {
             self.layout,
         );
         host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
-        Box::pin(self.has_v2_traces(host, seen, true)).await?;
+        Box::pin(self.has_v2_traces(host, observed, true)).await?;
         Ok(self.observe(host).await?)
     }
 }

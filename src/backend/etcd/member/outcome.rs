@@ -1,4 +1,4 @@
-//! A member that is up: its IDs, and its claim in the cluster.
+//! The result of a member's create or update: its IDs, and its ownership claim in the cluster.
 
 use std::collections::BTreeMap;
 
@@ -15,39 +15,40 @@ use crate::fleet::members::ownership_claim::ClaimInEtcd;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 pub(crate) struct MemberOutcome {
-    /// Its ID, as far as it can be known.
+    /// The member's ID, if it was reported or can be computed.
     pub member_id: Option<MemberId>,
-    /// The ID of its cluster, as far as it can be known.
+    /// The cluster's ID, if it was reported or can be computed.
     pub cluster_id: Option<ClusterId>,
-    /// Whether it has answered as one of a quorum.
+    /// Whether the member has responded as part of a quorum.
     pub responded_with_quorum: bool,
-    /// That answer.
+    /// The status that the member reported, if it responded.
     pub status: Option<Status>,
     pub configuration: String,
-    /// The SHA-256 of its program.
+    /// The SHA-256 of the member's binary.
     pub binary_checksum: Option<String>,
-    /// The processor of its server, if etcd is built for it.
+    /// The CPU architecture of the member's server, if etcd is built for it.
     pub arch: Option<Arch>,
-    /// Its certificates in PEM, by file.
+    /// The member's certificates in PEM, by file name.
     pub certificates: BTreeMap<String, String>,
     pub certificate_expiry: BTreeMap<&'static str, OffsetDateTime>,
     pub verification: PeerVerification,
-    /// Messages about the moved peers that it could not connect to again.
+    /// Warnings about the moved peers that the member could not reconnect to.
     pub redial_warnings: Vec<String>,
-    /// The data that it runs with, if this run accepted that by its IDs.
+    /// The data that the member runs with, if this run accepted it by its IDs although the token was missing.
     pub accepted_data: Option<AcceptedData>,
-    /// The last observation of the service for silent connections.
+    /// The last observation of the service that closes silent connections.
     pub reconnect_service: ObservedReconnect,
     pub lacks_etcdctl: bool,
-    /// The mount point for its snapshots, if nothing is mounted there.
+    /// The mount point of the member's snapshot directory, if nothing is mounted there.
     pub unmounted_snapshot_mount: Option<String>,
 }
 
 impl MemberApply<'_> {
-    /// The IDs that the founding gives it and its cluster.
+    /// Computes the member ID and the cluster ID that the bootstrap assigns. Both are `None` for an adopted cluster,
+    /// and the member ID is `None` unless this is an initial member.
     pub(super) fn bootstrap_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
-        let founders = self.member.initial_members();
-        if founders.is_empty() {
+        let initial_members = self.member.initial_members();
+        if initial_members.is_empty() {
             // The provider can't compute the IDs of a cluster that was made by other means.
             return (None, None);
         }
@@ -55,7 +56,7 @@ impl MemberApply<'_> {
             .topology
             .servers()
             .keys()
-            .filter(|server| founders.iter().any(|name| name == server.as_str()));
+            .filter(|server| initial_members.iter().any(|name| name == server.as_str()));
         let ids: BTreeMap<&str, MemberId> = servers
             .filter_map(|server| {
                 let url = self.topology.peer_url(server).ok()?;
@@ -69,7 +70,7 @@ impl MemberApply<'_> {
         )
     }
 
-    /// Has the cluster know to which object the member belongs, for a time when its server can't be asked.
+    /// Stores in etcd which Terraform object owns the member, for times when its server can't be reached.
     pub(super) async fn record_owner_in_cluster(&self, status: Option<&Status>) {
         let Ok(etcd_client) = self.etcd_client() else { return };
         let id = match status {

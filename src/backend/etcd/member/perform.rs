@@ -1,4 +1,5 @@
-//! Performs the steps of bringing a member up. [`crate::core::reconcile::member`] says which and when.
+//! Performs the steps of a member's create or update. [`crate::core::reconcile::member`] decides which steps run, and
+//! when.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -41,12 +42,13 @@ use crate::fleet::members::survey::{Survey, survey_for_member};
 use crate::fleet::members::turn::{TurnError, take_cluster_lock};
 use crate::host::Host;
 
-/// The server's observed state, compared with the desired state.
+/// The observed state of the member's server, with the plan that turns it into the desired state.
 pub(super) struct ObservationWithPlan {
     observed: ObservedMemberServer,
     plan: InstallPlan,
 }
 
+/// The backend of the member loop: one member's apply, with the connection to its server.
 struct MemberBackend<'a, 'b> {
     apply: &'a MemberApply<'b>,
     host: &'a Host,
@@ -57,10 +59,11 @@ struct MemberBackend<'a, 'b> {
 }
 
 impl MemberApply<'_> {
-    /// Brings the member up.
+    /// Creates or updates the member, until it runs as desired.
     ///
     /// # Errors
-    /// [`MemberApplyError`]; whatever it is, the next try goes on from there.
+    ///
+    /// [`MemberApplyError`]. After any error, the next apply continues from the state that was reached.
     pub(crate) async fn run(&mut self) -> Result<MemberOutcome, MemberApplyError> {
         let host = self.connect().await?;
         self.deadline += Box::pin(self.upload_binaries_early(&host)).await?;
@@ -75,7 +78,8 @@ impl MemberApply<'_> {
         Ok(self.connections.connect(model, self.time_remaining(), false).await?)
     }
 
-    /// Hands over to the loop, which observes, decides, and calls the operations of [`MemberBackend`] until the member is up.
+    /// Runs the member loop, which observes, decides, and calls the operations of [`MemberBackend`] until the member
+    /// runs as desired.
     async fn reconcile(&self, host: &Host) -> Result<MemberOutcome, MemberApplyError> {
         let backend = MemberBackend {
             apply: self,
@@ -90,7 +94,7 @@ impl MemberApply<'_> {
         };
         let (session, limits) = (self.session(), self.connections.call_limits(self.deadline)?);
         let outcome = {
-            // In a box: with all that is awaited in it, it is too large to lie in the caller's.
+            // Boxed: with all that it awaits, this future is too large to be part of the caller's.
             let mut run = Box::pin(member::etcd::reconcile_member(&backend, &session, &desired, &limits));
             tokio::select! {
                 outcome = &mut run => outcome,
@@ -106,7 +110,7 @@ impl MemberApply<'_> {
                 let accepted = *backend.accepted_data.lock().unwrap_or_else(PoisonError::into_inner);
                 Ok(self.build_outcome(up, left, accepted))
             }
-            Err(obstacle) => Err(self.to_apply_error(obstacle).await),
+            Err(error) => Err(self.to_apply_error(error).await),
         }
     }
 
@@ -126,23 +130,23 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The authority's key may be missing, as after an import or during a rotation. Then the member's own
-    /// certificate is used to connect to the others.
+    /// Sets up the etcd client with the certificate on the member's server if the CA's key is missing, as after an
+    /// import or during a rotation.
     async fn borrow_certificate_if_no_ca_key(&self, host: &Host) -> Result<(), MemberApplyError> {
-        let Some(authorities) = &self.member.cluster.certificate_authorities else {
+        let Some(cas) = &self.member.cluster.certificate_authorities else {
             return Ok(());
         };
-        if self.ca_keys.issue_provider_certificate(authorities).is_ok() {
+        if self.ca_keys.issue_provider_certificate(cas).is_ok() {
             return Ok(());
         }
         let look = ObserveOptions {
             borrow_certificate: true,
             ..ObserveOptions::default()
         };
-        let seen = observe::observe(host, self.member, self.layout, look).await?;
+        let observed = observe::observe(host, self.member, self.layout, look).await?;
         let (connections, cluster) = (self.connections, &self.member.cluster);
         if let Some(etcd_client) =
-            EtcdClient::with_borrowed_certificate(connections, cluster, self.topology, seen.borrowed_certificate)
+            EtcdClient::with_borrowed_certificate(connections, cluster, self.topology, observed.borrowed_certificate)
         {
             self.etcd_client.get_or_init(|| etcd_client);
         }
@@ -154,7 +158,8 @@ impl MemberApply<'_> {
         Ok(ObservationWithPlan { observed, plan })
     }
 
-    /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
+    /// Collects the values for the member's state. If the member has not responded yet, its IDs are those that the
+    /// bootstrap assigns.
     fn build_outcome(
         &self,
         up: member::ReconciledMember<MemberBackend<'_, '_>>,
@@ -253,8 +258,8 @@ impl Fleet for MemberBackend<'_, '_> {
         disconnect_dead_member(connections, member, topology, layout, survey).await;
     }
 
-    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        self.apply.missing_members_stay_down(refusal, coming).await
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, incoming_servers: &BTreeSet<String>) -> bool {
+        self.apply.missing_members_stay_down(refusal, incoming_servers).await
     }
 
     async fn count_started_initial_members(&self) -> usize {
@@ -271,10 +276,10 @@ impl Backend for MemberBackend<'_, '_> {
     type MissingConnections = MissingConnections;
 
     async fn observe(&self) -> Result<ObservationWithPlan, MemberApplyError> {
-        let seen = self.apply.observe(self.host).await?;
+        let observed = self.apply.observe(self.host).await?;
         let check = || Box::pin(self.apply.check_clock(self.host));
         self.clock_checked.get_or_try_init(check).await?;
-        self.apply.with_install_plan(seen)
+        self.apply.with_install_plan(observed)
     }
 
     fn decision_input(&self, ObservationWithPlan { observed, plan }: &ObservationWithPlan) -> ObservedMember {
@@ -282,7 +287,7 @@ impl Backend for MemberBackend<'_, '_> {
         ObservedMember {
             bootstrap_permit_token: observed.bootstrap_permit_token.clone(),
             permit_matches_peer_urls: match &observed.permit_initial_cluster {
-                // The machine was set back to a time before the founding.
+                // The machine was reset to a time before the bootstrap.
                 _ if self.apply.had_quorum => false,
                 _ if observed
                     .restore_instructions
@@ -311,7 +316,7 @@ impl Backend for MemberBackend<'_, '_> {
             port_in_use: observed.port_in_use.clone(),
             last_minor_version: observed.last_minor_version(),
             adoption: match self.apply.adoption_stage(observed) {
-                // It may never answer with the options of the last attempt.
+                // The member may never respond with the options of the last attempt.
                 Some(AdoptionStage::UpdatingPeerUrl) if plan.changes_configuration() => {
                     Some(AdoptionStage::ForeignServiceRunning)
                 }
@@ -320,21 +325,17 @@ impl Backend for MemberBackend<'_, '_> {
             other_data_dir: observed.other_data_dir.clone(),
             files_have_old_peer_url: observed
                 .configured_peer_url()
-                .is_some_and(|url| self.apply.own_peer_url().is_ok_and(|wanted| wanted != url)),
+                .is_some_and(|url| self.apply.own_peer_url().is_ok_and(|desired| desired != url)),
         }
     }
 
-    fn owning_object(&self, sight: &ObservationWithPlan) -> Option<TerraformObjectId> {
-        sight.observed.owning_object.clone()
+    fn owning_object(&self, observation: &ObservationWithPlan) -> Option<TerraformObjectId> {
+        observation.observed.owning_object.clone()
     }
 
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, MemberApplyError> {
-        let folder = self.apply.layout.etc_dir().as_str();
-        Ok(self
-            .apply
-            .ownership_claim
-            .take_ownership(self.host, folder, now)
-            .await?)
+        let dir = self.apply.layout.etc_dir().as_str();
+        Ok(self.apply.ownership_claim.take_ownership(self.host, dir, now).await?)
     }
 
     async fn record_owner_in_cluster(&self, status: Option<&Status>) {
@@ -342,19 +343,19 @@ impl Backend for MemberBackend<'_, '_> {
     }
 
     async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
-        let folder = self.apply.layout.etc_dir().as_str();
+        let dir = self.apply.layout.etc_dir().as_str();
         self.apply
             .ownership_claim
-            .restore_previous_owner(self.host, folder, before)
+            .restore_previous_owner(self.host, dir, before)
             .await;
     }
 
-    fn persistent_drift_error(&self, sight: &ObservationWithPlan) -> MemberApplyError {
-        let differing = sight
+    fn persistent_drift_error(&self, observation: &ObservationWithPlan) -> MemberApplyError {
+        let differing = observation
             .plan
             .files
             .iter()
-            .filter(|file| !file.is_up_to_date(&sight.observed));
+            .filter(|file| !file.is_up_to_date(&observation.observed));
         MemberApplyError::PersistentDrift {
             server: self.apply.member.server.clone(),
             differing_files: differing.map(|file| file.path.clone()).collect(),
@@ -369,21 +370,21 @@ impl Backend for MemberBackend<'_, '_> {
         self.apply.listed_peer_urls(survey)
     }
 
-    fn member_id_in_data(&self, sight: &ObservationWithPlan) -> Option<u64> {
-        sight.observed.member_id_in_data
+    fn member_id_in_data(&self, observation: &ObservationWithPlan) -> Option<u64> {
+        observation.observed.member_id_in_data
     }
 
-    fn detect_copied_data(&self, sight: &ObservationWithPlan, survey: Option<&Survey>) -> Option<DataDamage> {
-        copied_data::detect_copy_on_server(self.apply.member, self.apply.topology, &sight.observed, survey)
+    fn detect_copied_data(&self, observation: &ObservationWithPlan, survey: Option<&Survey>) -> Option<DataDamage> {
+        copied_data::detect_copy_on_server(self.apply.member, self.apply.topology, &observation.observed, survey)
     }
 
     async fn install_and_start(
         &self,
-        sight: &ObservationWithPlan,
+        observation: &ObservationWithPlan,
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservationWithPlan, MemberApplyError> {
-        let (host, ObservationWithPlan { observed, plan }) = (self.host, sight);
+        let (host, ObservationWithPlan { observed, plan }) = (self.host, observation);
         if start == StartMode::Bootstrap {
             self.apply.bootstrap_signal.notify_one();
         }
@@ -437,8 +438,8 @@ impl Backend for MemberBackend<'_, '_> {
             == Some(DataDamage::OlderThanAcknowledged)
     }
 
-    async fn is_quorum_blocked(&self, mending: &BTreeSet<String>) -> bool {
-        !self.apply.members_blocking_quorum(mending).await.is_empty()
+    async fn is_quorum_blocked(&self, repairable: &BTreeSet<String>) -> bool {
+        !self.apply.members_blocking_quorum(repairable).await.is_empty()
     }
 
     async fn exited_error(&self) -> MemberApplyError {
@@ -470,28 +471,43 @@ impl Backend for MemberBackend<'_, '_> {
 
 #[async_trait]
 impl member::etcd::Backend for MemberBackend<'_, '_> {
-    async fn fetch_binary(&self, sight: &ObservationWithPlan) -> Result<Option<ObservationWithPlan>, MemberApplyError> {
+    async fn fetch_binary(
+        &self,
+        observation: &ObservationWithPlan,
+    ) -> Result<Option<ObservationWithPlan>, MemberApplyError> {
         let MemberApply {
             member,
             version,
             expected_binary,
             ..
         } = self.apply;
-        if !expected_binary.needs_install(version, &sight.observed) {
+        if !expected_binary.needs_install(version, &observation.observed) {
             return Ok(None);
         }
         let within = self.apply.time_remaining();
-        binary::install_binaries(self.host, member, version, &sight.observed, expected_binary, within).await?;
+        binary::install_binaries(
+            self.host,
+            member,
+            version,
+            &observation.observed,
+            expected_binary,
+            within,
+        )
+        .await?;
         self.observe().await.map(Some)
     }
 
-    async fn has_unreadable_log_entries(&self, sight: &ObservationWithPlan) -> Result<bool, MemberApplyError> {
-        let has_traces = Box::pin(self.apply.has_v2_traces(self.host, &sight.observed, false)).await?;
-        Ok(has_traces || self.apply.has_pre_3_6_log_entries(self.host, &sight.observed).await?)
+    async fn has_unreadable_log_entries(&self, observation: &ObservationWithPlan) -> Result<bool, MemberApplyError> {
+        let has_traces = Box::pin(self.apply.has_v2_traces(self.host, &observation.observed, false)).await?;
+        Ok(has_traces
+            || self
+                .apply
+                .has_pre_3_6_log_entries(self.host, &observation.observed)
+                .await?)
     }
 
-    async fn current_minor_version(&self, sight: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
-        let version = self.apply.current_version(self.host, &sight.observed).await?;
+    async fn current_minor_version(&self, observation: &ObservationWithPlan) -> Result<Option<u64>, MemberApplyError> {
+        let version = self.apply.current_version(self.host, &observation.observed).await?;
         Ok(version.map(|version| version.major_minor().1))
     }
 
@@ -509,24 +525,34 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
 
     async fn query_data_ownership(
         &self,
-        sight: &ObservationWithPlan,
+        observation: &ObservationWithPlan,
         survey: Option<&Survey>,
     ) -> Result<OwnershipEvidence, MemberApplyError> {
-        self.apply.query_data_ownership(&sight.observed, survey).await
+        self.apply.query_data_ownership(&observation.observed, survey).await
     }
 
-    async fn write_cluster_token(&self, sight: &ObservationWithPlan, has_quorum: bool) -> Result<(), MemberApplyError> {
+    async fn write_cluster_token(
+        &self,
+        observation: &ObservationWithPlan,
+        has_quorum: bool,
+    ) -> Result<(), MemberApplyError> {
         let accepted = self
             .apply
-            .write_cluster_token(self.host, &sight.observed, has_quorum)
+            .write_cluster_token(self.host, &observation.observed, has_quorum)
             .await?;
         *self.accepted_data.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
         Ok(())
     }
 
-    async fn renew_certificates(&self, sight: &ObservationWithPlan) -> Result<ObservationWithPlan, MemberApplyError> {
-        self.apply
-            .with_install_plan(self.apply.renew_expired_certificates(self.host, &sight.plan).await?)
+    async fn renew_certificates(
+        &self,
+        observation: &ObservationWithPlan,
+    ) -> Result<ObservationWithPlan, MemberApplyError> {
+        self.apply.with_install_plan(
+            self.apply
+                .renew_expired_certificates(self.host, &observation.plan)
+                .await?,
+        )
     }
 
     async fn stop(&self) -> Result<(), MemberApplyError> {
@@ -541,22 +567,22 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
 
     async fn adopt_from_foreign_service(
         &self,
-        sight: &ObservationWithPlan,
+        observation: &ObservationWithPlan,
         survey: Option<&Survey>,
     ) -> Result<ObservationWithPlan, MemberApplyError> {
-        let seen = self
+        let observed = self
             .apply
-            .adopt_from_foreign_service(self.host, survey, &sight.observed)
+            .adopt_from_foreign_service(self.host, survey, &observation.observed)
             .await?;
-        self.apply.with_install_plan(seen)
+        self.apply.with_install_plan(observed)
     }
 
     async fn set_stable_peer_url(&self, survey: &Survey) -> Result<bool, MemberApplyError> {
         self.apply.set_stable_peer_url(self.host, survey).await
     }
 
-    async fn revert_adoption(&self, sight: &ObservationWithPlan) -> Result<MemberApplyError, MemberApplyError> {
-        self.apply.revert_adoption(self.host, &sight.observed).await
+    async fn revert_adoption(&self, observation: &ObservationWithPlan) -> Result<MemberApplyError, MemberApplyError> {
+        self.apply.revert_adoption(self.host, &observation.observed).await
     }
 
     async fn restore_peer_urls(&self, survey: &Survey) {

@@ -1,4 +1,4 @@
-//! Reboots a member's machine, and looks at what that would disturb.
+//! Reboots a member's machine, and checks what a reboot would disturb.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! When addresses have moved: the member dials its peers at the new ones, without a restart.
+//! Makes a member reconnect to its peers after addresses have changed, without a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,17 @@ use crate::core::topology::Endpoint;
 use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
 use crate::host::{Fragment, Host, Script};
 
-/// How long the new connections may take, in tenths of a second: etcd tries again each 100 ms, and a connection with TLS takes a few
-/// round trips.
+/// How long the member may take to connect to its moved peers, in tenths of a second. etcd retries every 100 ms, and a
+/// connection with TLS takes a few round trips.
 const REDIAL_TIMEOUT_DECISECONDS: u32 = 100;
 const REDIAL_SCRIPT: Fragment = Fragment::commands(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
 impl MemberApply<'_> {
-    /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns
-    /// a message for each part that failed.
+    /// Closes the member's connections to addresses that no longer belong to peers, and waits until it has dialed the
+    /// moved peers at their new ones. Returns a warning for each stale or missing connection.
     ///
     /// # Errors
+    ///
     /// If the script can't run, or Terraform asks to stop.
     pub(super) async fn redial_moved_peers(&self, host: &Host) -> Result<Vec<String>, MemberApplyError> {
         let look = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
@@ -52,7 +53,8 @@ impl MemberApply<'_> {
             .into_iter()
             .chain(previous.values().copied())
             .collect();
-        // Where those listen whose port changes too is not known here. The script sees no connection to the near end of a link.
+        // It is not known here on which port a peer listens whose port changes too. The script sees no connection to
+        // the near end of a link.
         let awaited = self.address_changes.moved_peers.iter().filter(|(name, place)| {
             !previous.contains_key(*name) && !place.address.ip().is_some_and(|ip| ip.is_loopback())
         });

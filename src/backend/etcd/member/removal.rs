@@ -1,4 +1,5 @@
-//! The steps of leaving that only a member of etcd has. [`crate::fleet::members::member_removal`] has the others.
+//! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
+//! shared ones.
 
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -29,7 +30,7 @@ use crate::host::{Host, RunError, Script, missing_mount};
 pub(crate) struct MemberRemoval<'a> {
     pub connections: &'a Connections,
     pub member: &'a MemberModel,
-    /// Its cluster's topology, as its state has it.
+    /// The topology of the member's cluster, as the member's state has it.
     pub topology: &'a Topology,
     pub layout: &'a Layout,
 }
@@ -52,14 +53,14 @@ impl RemovalSteps for MemberRemoval<'_> {
         }
     }
 
-    /// With a certificate of the member's own server, or else of any other.
+    /// Returns an etcd client with a certificate from the member's own server, or else from any other server.
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>> {
         let own = match host {
             Some(host) => self
                 .observe(host, true)
                 .await
                 .ok()
-                .and_then(|seen| seen.borrowed_certificate),
+                .and_then(|observed| observed.borrowed_certificate),
             None => None,
         };
         match self.client_with_certificate(own) {
@@ -69,13 +70,13 @@ impl RemovalSteps for MemberRemoval<'_> {
     }
 
     async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
-        let seen = self.observe(host, false).await?;
-        // One that is stopped has its vote still.
-        let has_data = seen.data == DataDirState::MemberData || seen.unmounted_mount_point.is_some();
-        let holds = seen.service == MemberServiceState::Running || (has_data && !seen.is_stopped_with_data);
+        let observed = self.observe(host, false).await?;
+        // A stopped member still counts as a voter.
+        let has_data = observed.data == DataDirState::MemberData || observed.unmounted_mount_point.is_some();
+        let holds = observed.service == MemberServiceState::Running || (has_data && !observed.is_stopped_with_data);
         Ok(OtherServerUsage {
-            has_owned_member: holds && !seen.was_left_running_by_delete,
-            has_stopped_member: seen.is_stopped_with_data,
+            has_owned_member: holds && !observed.was_left_running_by_delete,
+            has_stopped_member: observed.is_stopped_with_data,
         })
     }
 
@@ -119,7 +120,8 @@ impl RemovalSteps for MemberRemoval<'_> {
         if !matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
             if *how == LeaveDecision::RemoveAndStop {
-                // A quorum agreed to that. The members that remain may be too few to tell that the cluster was founded.
+                // A quorum agreed to the removal. The members that remain may be too few to show that the cluster was
+                // bootstrapped.
                 let token = self.member.cluster.token();
                 script = script.write_file(&root_only_file(self.layout.bootstrapped_marker().to_string(), token));
             }
@@ -152,11 +154,12 @@ impl MemberRemoval<'_> {
         observe::observe(host, self.member, self.layout, look).await
     }
 
-    fn client_with_certificate(&self, lent: Option<BorrowedCertificate>) -> Option<EtcdClient<'_>> {
-        EtcdClient::with_borrowed_certificate(self.connections, &self.member.cluster, self.topology, lent)
+    fn client_with_certificate(&self, borrowed: Option<BorrowedCertificate>) -> Option<EtcdClient<'_>> {
+        EtcdClient::with_borrowed_certificate(self.connections, &self.member.cluster, self.topology, borrowed)
     }
 
-    /// Another member's certificate to talk with, where this one's server has none or can't be reached.
+    /// Returns an etcd client with a certificate borrowed from another server, for when this member's server has none
+    /// or is unreachable.
     async fn client_from_other_server(&self) -> Option<EtcdClient<'_>> {
         let others = self
             .member
@@ -178,7 +181,7 @@ impl MemberRemoval<'_> {
         None
     }
 
-    /// With what a script needs that takes the member off its server.
+    /// Starts a script with the variables and functions that removing the member from its server needs.
     fn removal_script(&self) -> Script {
         let script = Script::new("taking the member off the server")
             .set("cluster", &self.member.cluster.name)

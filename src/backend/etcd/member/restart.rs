@@ -1,4 +1,4 @@
-//! Restarts a member with the files that it has.
+//! Restarts a member without changing its files.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A member whose own service exits during its adoption goes back to its old service.
+//! Returns a member to its old service if the provider's service exits during the adoption.
 
 use super::apply_context::MemberApply;
 use super::errors::MemberApplyError;
@@ -13,19 +13,21 @@ const REVERT_ADOPTION_SCRIPT: Fragment = Fragment::commands(
 );
 
 impl MemberApply<'_> {
-    /// The file with the owners and modes from before the hand-over. Without it, the member stays with its own service.
+    /// Returns the path of the file that records the owners and modes from before the handover. Without that file, the
+    /// adoption can't be reverted.
     pub(super) fn revert_record_path(&self) -> String {
         format!("{}/way-back", self.layout.etc_dir())
     }
 
-    /// Returns the error that reports the failed hand-over.
+    /// Returns the member to its old service after a failed handover, if that is still possible. The result is the
+    /// error that reports the failure.
     pub(super) async fn revert_adoption(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<MemberApplyError, MemberApplyError> {
         let (server, log) = (self.member.server.clone(), self.log_with_advice(host).await);
-        if !seen.handover.can_revert && !seen.handover.is_reverting {
+        if !observed.handover.can_revert && !observed.handover.is_reverting {
             return Err(MemberApplyError::ServiceFailed { server, log });
         }
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
@@ -43,7 +45,8 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The old service does not fit the peer URL that the member is about to get.
+    /// Deletes the record that a revert of the adoption needs, since the old service would not work with the peer URL
+    /// that the member is about to get.
     pub(super) async fn make_adoption_irreversible(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member stays with its own service")
             .set("way_back", self.revert_record_path())

@@ -5,7 +5,7 @@ use crate::host::{Fragment, Host, Script};
 
 const TRANSFER_PROGRESS_SCRIPT: Fragment = Fragment::commands(include_str!("transfer.sh"), &[READ_CONFIG_FUNCTIONS]);
 
-/// The bytes that have arrived, if a transfer is running.
+/// Returns how many bytes of the leader's database the member has received, or `None` if no transfer is running.
 pub(crate) async fn received_database_bytes(host: &Host, cluster: &str) -> Option<u64> {
     let script = Script::new("looking for a transfer of the database")
         .set("cluster", cluster)

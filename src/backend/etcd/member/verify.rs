@@ -1,4 +1,5 @@
-//! Whether a member came up: how many founders run, whether it answers, and whether every directed pair is connected.
+//! Verifies a started member: how many initial members run, whether it responds, and whether every member is connected
+//! to every other one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -31,9 +32,10 @@ use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
 use crate::fleet::servers::round_trips;
 use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE_FUNCTIONS, Script};
 
-/// How long one look at the member's health may take: it does not answer before it has a quorum.
+/// The timeout for one check of the member's health. The member does not respond before it has a quorum.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
+/// How long a server may take to report whether its initial member has started, including ten seconds of waiting for
+/// that start. A server whose connection is lost never reports.
 const START_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const CHECK_STARTED_SCRIPT: Fragment = Fragment::commands(
     include_str!("started.sh"),
@@ -42,43 +44,47 @@ const CHECK_STARTED_SCRIPT: Fragment = Fragment::commands(
 
 #[derive(Default)]
 pub(crate) struct PeerVerification {
-    /// Listed members whose connections were not verified, as they did not answer before either.
+    /// The listed members whose connections were not verified, since they did not respond before the change either.
     pub unverified_members: Vec<String>,
-    /// Warnings about the member, although it is up.
+    /// Warnings about the health of the member, although it runs and is connected.
     pub health_warnings: Vec<HealthWarning>,
 }
 
-/// The directed pairs that a check could not confirm.
+/// The result of a check that could not confirm all connections between the members.
 pub(super) struct MissingConnections {
-    /// The servers whose members the next look asks.
+    /// The servers whose members the next check queries.
     servers_to_query: Vec<String>,
     pub(super) cause: UnverifiedCause,
 }
 
-/// Why a look at the directed pairs was not the last one.
+/// Why a check of the connections between the members has to be repeated.
 pub(crate) enum UnverifiedCause {
     /// Descriptions of the pairs that are not connected.
     DisconnectedPairs(Vec<String>),
-    /// The member list.
+    /// This member did not return the member list.
     NoMemberList(EtcdClientError),
 }
 
 impl MemberApply<'_> {
-    /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
+    /// Connects to the initial members during the seconds that they take to start. The verification then waits only for
+    /// their responses.
     pub(super) async fn preconnect_to_initial_members(&self) {
         self.bootstrap_signal.notified().await;
         let Ok(etcd_client) = self.etcd_client() else { return };
         let own = etcd_client.connect_early(&self.member.server, true);
-        let founders = self.member.remaining_initial_members();
-        let all = founders.iter().map(|name| etcd_client.connect_early(name, false));
+        let initial_members = self.member.remaining_initial_members();
+        let all = initial_members
+            .iter()
+            .map(|name| etcd_client.connect_early(name, false));
         tokio::join!(own, join_all(all));
     }
 
-    /// How many founding members run, as far as their servers can be reached.
+    /// Counts the initial members that have started, including this one. Members on unreachable servers are not
+    /// counted.
     pub(super) async fn count_started_initial_members(&self) -> usize {
-        let founders = self.member.remaining_initial_members();
+        let initial_members = self.member.remaining_initial_members();
         let mut others = self.member.cluster.servers.clone();
-        others.retain(|name, _| founders.contains(name) && *name != self.member.server);
+        others.retain(|name, _| initial_members.contains(name) && *name != self.member.server);
         let started = run_on_each_server(
             self.connections,
             &others,
@@ -99,7 +105,7 @@ impl MemberApply<'_> {
         1 + started.values().flatten().filter(|started| **started).count()
     }
 
-    /// The member's status, if it answers and knows a leader.
+    /// Returns the member's status, or an error unless it responds and knows a leader.
     async fn status_with_leader(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
         let api = etcd_client
             .member_api(&self.member.server, HEALTH_CHECK_TIMEOUT)
@@ -112,7 +118,8 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The same. With `caught_up`, a voter has to have applied all that the cluster has committed, too.
+    /// Returns the member's status, or an error unless it responds and knows a leader. With `caught_up`, a voter must
+    /// also have applied all that the cluster has committed.
     pub(super) async fn healthy_status(
         &self,
         etcd_client: &EtcdClient<'_>,
@@ -129,10 +136,11 @@ impl MemberApply<'_> {
         Ok(status)
     }
 
-    /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
+    /// Whether the member's process still runs. A lost SSH connection counts as `true`: this changes nothing, so the
+    /// next check just connects again.
     pub(super) async fn is_running(&self, host: &Host) -> Result<bool, MemberApplyError> {
         match observe::observe(host, self.member, self.layout, ObserveOptions::default()).await {
-            Ok(seen) => Ok(seen.service == MemberServiceState::Running),
+            Ok(observed) => Ok(observed.service == MemberServiceState::Running),
             Err(error) if error.is_connection_error() => {
                 tracing::debug!(%error, "looking again");
                 Ok(true)
@@ -177,7 +185,8 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included.
+    /// Checks whether each member in `scope`, and this one, is connected to every other. `last` is the result of the
+    /// previous attempt.
     pub(super) async fn check_peer_connections(
         &self,
         host: &Host,
@@ -218,7 +227,7 @@ impl MemberApply<'_> {
         );
         let members = match listed {
             Ok(members) => members,
-            // It has answered before: a machine that is busy has not gone.
+            // The member has responded before, so its machine is probably only busy.
             Err(last) => return missing(servers_to_query, UnverifiedCause::NoMemberList(last.into())),
         };
         let names = etcd_client.servers_by_member_id(&members);
@@ -254,7 +263,7 @@ impl MemberApply<'_> {
             .iter()
             .map(|(from, to)| self.describe_disconnected_pair(from, to, reached.contains_key(from)))
             .collect();
-        // A server that was not asked is named once, and not for each of the others.
+        // A server that did not respond is named once, and not for each of the others.
         lines.dedup();
         missing(servers_to_query, UnverifiedCause::DisconnectedPairs(lines))
     }
@@ -263,14 +272,15 @@ impl MemberApply<'_> {
     fn servers_listed_at_old_port(&self, members: &[Member], names: &BTreeMap<u64, String>) -> BTreeSet<String> {
         let moving = members.iter().filter_map(|one| {
             let name = names.get(&one.id).filter(|name| **name != self.member.server)?;
-            let wanted = self.topology.peer_url(self.topology.find_server(name).ok()?.0).ok()?;
-            pairs::is_listed_at_old_port(&one.peer_urls, &wanted).then(|| name.clone())
+            let desired = self.topology.peer_url(self.topology.find_server(name).ok()?.0).ok()?;
+            pairs::is_listed_at_old_port(&one.peer_urls, &desired).then(|| name.clone())
         });
         moving.collect()
     }
 
-    /// Leaves the mark that the cluster was founded, once its new member has answered as one of a quorum. The mark outlives the data. Each server
-    /// of the cluster has it: any of them may be the last one that stays.
+    /// Writes the marker that the cluster was bootstrapped on these servers, once the new member has responded as part
+    /// of a quorum. The marker outlives the data. Every server of the cluster gets it, since any of them may be the
+    /// last one that stays.
     async fn write_bootstrapped_markers(&self, servers: &[String]) {
         let token = self.member.cluster.token();
         let script = Script::new("recording that the cluster is bootstrapped")
@@ -287,14 +297,14 @@ impl MemberApply<'_> {
             let script = &script;
             async move { host.run_checked(script).await }
         });
-        // It is missed only if few of the founders are left.
+        // A missing marker matters only if few of the initial members are left.
         match timeout(HEALTH_CHECK_TIMEOUT, marked).await {
             Ok(marked) => {
                 for (server, marked) in &marked {
                     if let Err(error) = marked {
                         tracing::debug!(server, %error, "the mark was not left");
                     }
-                    // One that is still to join has no token yet.
+                    // A server whose member has yet to join has no token.
                     if !marked.as_ref().is_ok_and(|output| output.value("marked").is_some()) {
                         session.once_per_run.release_bootstrap_marker(server);
                     }
@@ -309,7 +319,8 @@ impl MemberApply<'_> {
         }
     }
 
-    /// How the clock and the lines of the server are. A member that has just been founded was looked at by the preflight.
+    /// Reads the server's clock and its round-trip times to the peers, and returns the output with the time of its
+    /// arrival. `None` for a new member, whose server the preflight has checked.
     async fn measure_clock_and_round_trips(&self, host: &Host) -> Option<(Output, SystemTime)> {
         if !self.exists_in_state {
             return None;
@@ -338,11 +349,11 @@ impl MemberApply<'_> {
             .map(|(output, _)| round_trips::parse_minimum_ms(output))
             .unwrap_or_default();
         let peers = self.topology.servers().keys().filter_map(|peer| {
-            let dialled = self
+            let dialed = self
                 .topology
                 .peer_endpoint_from(&self.member.server, peer.as_str())
                 .ok()?;
-            Some((peer.to_string(), *measured.get(&dialled.to_string())?))
+            Some((peer.to_string(), *measured.get(&dialed.to_string())?))
         });
         let election = self
             .member
@@ -375,7 +386,7 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The member's log, and what can be done if its data is damaged.
+    /// Returns the end of the member's service log, followed by advice on the repair if it shows damaged data.
     pub(crate) async fn log_with_advice(&self, host: &Host) -> String {
         let found = observe_service::read_start_log(host, &self.layout.unit_name()).await;
         let Some(damage) = found.damage else {
@@ -384,7 +395,7 @@ impl MemberApply<'_> {
         format!("{}{}", found.excerpt, self.damage_repair_advice(&damage).await)
     }
 
-    /// How to repair damaged data, and whether that is safe now.
+    /// Returns the advice on how to repair the member's damaged data, and whether that is safe now.
     pub(super) async fn damage_repair_advice(&self, damage: &DataDamage) -> String {
         let server = self.member.server.clone();
         let remedy = match self.exists_in_state {
@@ -398,8 +409,8 @@ impl MemberApply<'_> {
                 data_dir: self.layout.data_dir().to_string(),
             },
         };
-        let standings = self.observe_member_states().await;
-        standings.data_repair_advice(
+        let member_states = self.observe_member_states().await;
+        member_states.data_repair_advice(
             (Distribution::Etcd, &self.member.cluster.name),
             (&self.member.server, damage),
             remedy,

@@ -1,4 +1,5 @@
-//! What decides whether a member can change its minor version: the members' answers, and traces in its data. A plan and an apply ask the same.
+//! Collects the facts that decide whether a member can change its minor version: the members' responses, and traces in
+//! its data. A plan and an apply use the same queries.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const DATA_SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 const FIND_NEWER_DATA_SCRIPT: Fragment = Fragment::commands(include_str!("newer_data.sh"), &[PRIVILEGE_FUNCTIONS]);
 const FIND_V2_DATA_SCRIPT: Fragment = Fragment::commands(include_str!("old_api.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// One member on its server.
+/// Queries one member and its data on its server, to decide on a change of version.
 pub(crate) struct VersionInspector<'a> {
     pub etcd_client: Option<&'a EtcdClient<'a>>,
     pub host: &'a Host,
@@ -30,11 +31,12 @@ pub(crate) struct VersionInspector<'a> {
     pub layout: &'a Layout,
 }
 
-/// What clients of etcd's second API have left. etcd 3.6 ends at any of it.
+/// What clients of etcd's v2 API have left in a member's data. etcd 3.6 exits if it finds any of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum V2ApiUsage {
     Unused,
-    /// Requests in the log, or deleted keys in the last raft snapshot. Another raft snapshot leaves both behind, and shows what is left.
+    /// v2 requests in the log, or deleted keys in the last raft snapshot. A new raft snapshot makes both irrelevant,
+    /// and shows whether any keys are left.
     TracesOnly,
     HasKeys,
 }
@@ -57,7 +59,7 @@ impl VersionInspector<'_> {
             .include(PRIVILEGE_FUNCTIONS)
     }
 
-    /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.
+    /// Queries the versions of all members. For a downgrade, `from` is this member's present minor version.
     pub(crate) async fn query_versions(
         &self,
         topology: &Topology,
@@ -72,16 +74,17 @@ impl VersionInspector<'_> {
             .iter()
             .filter_map(|(name, _, status)| version_report(name == self.server, status))
             .collect();
-        let stopped_member_has_newer_data = match from.filter(|_| !reports.iter().any(|says| says.is_changing_member)) {
-            Some(from) => {
-                let script = self.data_scan_script("looking for the version of the member's data");
-                let script = script
-                    .set("version", format!("3.{from}"))
-                    .include(FIND_NEWER_DATA_SCRIPT);
-                self.host.run_checked(&script).await?.value("newer-data").is_some()
-            }
-            None => false,
-        };
+        let stopped_member_has_newer_data =
+            match from.filter(|_| !reports.iter().any(|report| report.is_changing_member)) {
+                Some(from) => {
+                    let script = self.data_scan_script("looking for the version of the member's data");
+                    let script = script
+                        .set("version", format!("3.{from}"))
+                        .include(FIND_NEWER_DATA_SCRIPT);
+                    self.host.run_checked(&script).await?.value("newer-data").is_some()
+                }
+                None => false,
+            };
         Ok(ClusterVersions {
             unresponsive_count: servers.len().saturating_sub(reports.len()),
             reports,
@@ -89,8 +92,9 @@ impl VersionInspector<'_> {
         })
     }
 
-    /// `etcdutl check v2store` reads only the last raft snapshot. So the log is searched too, and a member that serves that API is asked.
-    /// `has_snapshot`: the member has just written a raft snapshot, which alone counts then.
+    /// Detects data of the v2 API. `etcdutl check v2store` reads only the last raft snapshot, so this also searches the
+    /// log, and queries a member that serves that API. With `has_snapshot`, the member has just written a raft
+    /// snapshot, and only that counts.
     pub(crate) async fn detect_v2_api_usage(&self, has_snapshot: bool) -> Result<V2ApiUsage, RunError> {
         let script = self.data_scan_script("looking for data of etcd's v2 API");
         let script = script
@@ -128,14 +132,14 @@ impl MemberApply<'_> {
         }
     }
 
-    /// The version that the member runs, or ran last. If the member does not answer, its program does: every check of a change of version
-    /// rests on this.
+    /// Returns the version that the member runs, or ran last. If the member does not respond, its binary is asked,
+    /// since every check of a version change depends on this.
     pub(super) async fn current_version(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
     ) -> Result<Option<Version>, RunError> {
-        let said = match &seen.last_run_version {
+        let said = match &observed.last_run_version {
             Some(last) => Some(last.clone()),
             None => Box::pin(self.running_version()).await,
         };
@@ -151,20 +155,25 @@ impl MemberApply<'_> {
         Ok(output.value("version").and_then(|said| Version::parse(said).ok()))
     }
 
-    /// Whether a member that goes from 3.5 to 3.6 has to write a raft snapshot first.
+    /// Whether a member that is upgraded from 3.5 to 3.6 has traces of the v2 API, and so has to write a raft snapshot
+    /// first.
     ///
     /// # Errors
-    /// If it has keys of the second API.
+    ///
+    /// If it has keys of the v2 API.
     pub(super) async fn has_v2_traces(
         &self,
         host: &Host,
-        seen: &ObservedMemberServer,
+        observed: &ObservedMemberServer,
         has_snapshot: bool,
     ) -> Result<bool, MemberApplyError> {
         if self.version.minor() != MinorVersion::V3_6 {
             return Ok(false);
         }
-        let present = self.current_version(host, seen).await?.map(|version| version.minor());
+        let present = self
+            .current_version(host, observed)
+            .await?
+            .map(|version| version.minor());
         if !has_snapshot && present != Some(MinorVersion::V3_5) {
             return Ok(false);
         }
@@ -177,11 +186,12 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Has the cluster begin its downgrade to this member's version, or cancel one. Only members of 3.6 and later can do that.
+    /// Starts the cluster's downgrade to this member's version if `begins`, or else cancels a downgrade. Only members
+    /// of 3.6 and later can do that.
     pub(super) async fn set_downgrade(&self, begins: bool) -> Result<(), MemberApplyError> {
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let answers = self.etcd_client()?.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let Some((_, api, _)) = answers.iter().find(|(.., status)| status.storage_minor.is_some()) else {
+        let responses = self.etcd_client()?.query_statuses(&servers, QUERY_TIMEOUT).await;
+        let Some((_, api, _)) = responses.iter().find(|(.., status)| status.storage_minor.is_some()) else {
             return Ok(());
         };
         let target = format!("3.{}", self.version.major_minor().1);

@@ -1,4 +1,4 @@
-//! The messages about a member that waits or is refused.
+//! Finds out why a member waits or is refused, and builds the messages about that.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,8 @@ impl MemberApply<'_> {
         observe_member_states(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
     }
 
-    /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
+    /// Refuses a server whose clock is so far off that the run would wait in vain. If its member responds, it accepts
+    /// this run's certificate, and the server is not refused.
     pub(super) async fn check_clock(&self, host: &Host) -> Result<(), MemberApplyError> {
         let server = &self.member.server;
         if self.member.cluster.tls_enabled()
@@ -32,7 +33,8 @@ impl MemberApply<'_> {
         Ok(())
     }
 
-    /// Names those that are down. Of several members of one cluster the first one does.
+    /// Builds the error for a refusal. If the cause is that other members are down, only the first refused member of
+    /// the cluster lists them.
     pub(crate) async fn explain_refusal(&self, refusal: MemberRefusal, damage: Option<DataDamage>) -> MemberApplyError {
         let server = self.member.server.clone();
         if let Some(damage) = damage {
@@ -70,25 +72,30 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Says for which members this one waits. Returns whether all of those stay down.
-    pub(super) async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    /// Logs which members this one waits for. Returns whether all of them will stay down during this run.
+    pub(super) async fn missing_members_stay_down(
+        &self,
+        refusal: &MemberRefusal,
+        incoming_servers: &BTreeSet<String>,
+    ) -> bool {
         if *refusal == MemberRefusal::NoClusterToJoin && self.is_all_data_lost().await {
             return true;
         }
         let down = self.observe_member_states().await.down_members;
         tracing::info!(server = self.member.server, %refusal, down = format_as_lines(&down), "waiting for other members");
-        !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
+        !down.is_empty() && down.iter().all(|one| one.will_stay_down(incoming_servers))
     }
 
-    /// The other members that can't start, if no quorum can come about without them. Those of `mending` may still start.
-    pub(super) async fn members_blocking_quorum(&self, mending: &BTreeSet<String>) -> Vec<DownMember> {
+    /// Returns the other members that can't start, if no quorum is possible without them. The members on the
+    /// `repairable` servers may still start, and are not counted.
+    pub(super) async fn members_blocking_quorum(&self, repairable: &BTreeSet<String>) -> Vec<DownMember> {
         let all = self.observe_member_states().await;
         let (voters, has_none) = (all.voter_counts().0, all.has_quorum() == Some(false));
         let mut stuck = all.down_members;
         stuck.retain(|one| {
             matches!(one.state, MemberState::CannotStart(_))
                 && one.server != self.member.server
-                && !mending.contains(&one.server)
+                && !repairable.contains(&one.server)
         });
         match has_none && voters < quorum(voters) + stuck.len() {
             true => stuck,
@@ -96,7 +103,7 @@ impl MemberApply<'_> {
         }
     }
 
-    /// Stale connections could keep the members unhealthy for minutes.
+    /// Closes the members' stale peer connections, which could keep them unhealthy for minutes.
     pub(super) async fn close_stale_connections(&self) {
         stale_connections::close_in_cluster(
             self.connections,

@@ -1,4 +1,4 @@
-//! Snapshots that a server takes of its member by itself, as the status shows them.
+//! A server's scheduled snapshots, as the cluster status shows them.
 
 use crate::core::topology::ClusterName;
 use crate::etcd::snapshot::name::SnapshotName;
@@ -10,9 +10,9 @@ pub(crate) struct ScheduledSnapshotsStatus {
     pub directory: String,
     pub snapshot_count: usize,
     pub newest_snapshot: Option<NewestSnapshot>,
-    /// When the newest one in the bucket was taken.
+    /// When the newest snapshot in the bucket was taken.
     pub newest_in_bucket_taken_at: Option<String>,
-    /// Why the last run took none, or there will be none.
+    /// Why the timer is not running, or why its last run did not take, copy or delete a snapshot.
     pub error: Option<String>,
 }
 
@@ -91,12 +91,15 @@ mod tests {
         let stdout = "snapshots.directory=/snapshots\nsnapshot[]=100 /snapshots/main-20260102T030405Z-r9.db\n\
             snapshot[]=90 /snapshots/main-20260101T030405Z-r80.db\nsnapshot[]=1 /snapshots/main-20270101T030405Z-rx.db\n\
             timer.ActiveState=active\nsnapshots.failed=the member is a learner\n";
-        let seen = parse_status(stdout).unwrap();
-        let newest = seen.newest_snapshot.unwrap();
-        assert_eq!((seen.snapshot_count, newest.revision, newest.size_bytes), (2, 9, 100));
+        let observed = parse_status(stdout).unwrap();
+        let newest = observed.newest_snapshot.unwrap();
+        assert_eq!(
+            (observed.snapshot_count, newest.revision, newest.size_bytes),
+            (2, 9, 100)
+        );
         assert_eq!(newest.taken_at, "2026-01-02T03:04:05Z");
         assert_eq!(
-            seen.error.unwrap(),
+            observed.error.unwrap(),
             "the last run took no snapshot: the member is a learner"
         );
     }
@@ -105,17 +108,17 @@ mod tests {
     fn a_snapshot_that_was_not_copied_to_the_bucket_is_reported() {
         let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
             snapshots.uncopied=the store answers 403 AccessDenied\n";
-        let seen = parse_status(stdout).unwrap();
-        assert_eq!(seen.newest_in_bucket_taken_at.unwrap(), "2026-01-02T03:04:05Z");
+        let observed = parse_status(stdout).unwrap();
+        assert_eq!(observed.newest_in_bucket_taken_at.unwrap(), "2026-01-02T03:04:05Z");
         let said = "the last snapshot was not copied to the bucket: the store answers 403 AccessDenied";
-        assert_eq!(seen.error.unwrap(), said);
+        assert_eq!(observed.error.unwrap(), said);
     }
 
     #[test]
     fn a_stopped_snapshot_timer_is_reported() {
-        let seen = parse_status("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
-        assert_eq!((seen.snapshot_count, seen.newest_snapshot), (0, None));
-        assert_eq!(seen.error.unwrap(), "the snapshot timer is not running");
+        let observed = parse_status("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
+        assert_eq!((observed.snapshot_count, observed.newest_snapshot), (0, None));
+        assert_eq!(observed.error.unwrap(), "the snapshot timer is not running");
         assert_eq!(parse_status(""), None);
     }
 }

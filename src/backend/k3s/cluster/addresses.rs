@@ -1,4 +1,4 @@
-//! Asks the servers about member addresses: which ones they have, and whether they can use them.
+//! Queries the servers about member addresses: which ones they have, and whether they can use them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,11 +13,12 @@ use crate::fleet::servers::dialing;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Output, Script};
 
-/// A server answers itself at once, unless its firewall drops the packet.
+/// The timeout in seconds for a server's connection to its own member address. The response is immediate unless its
+/// firewall drops the packet.
 const SELF_DIAL_TIMEOUT_SECS: u64 = 4;
 
 impl DecodedK3sCluster {
-    /// What each server that is reached has of a member.
+    /// Returns, for each reachable server, whether it has a member of this cluster, and at which address.
     pub(crate) async fn observe_member_presence(
         &self,
         connections: &Connections,
@@ -37,14 +38,14 @@ impl DecodedK3sCluster {
         observed.filter_map(|(name, seen)| Some((name, seen.ok()?))).collect()
     }
 
-    /// The member address of a server, if that is on its loopback interface.
+    /// Returns a server's member address, if that is an extra address on its loopback interface.
     pub(crate) fn loopback_member_address(&self, server: &str) -> Option<Ipv4Addr> {
         self.translation
             .as_ref()?
             .extra_member_address(&ServerName::parse(server).ok()?)
     }
 
-    /// The servers that can't reach the addresses that they are to get.
+    /// Returns the servers whose firewall blocks the new member address that they are to get, each with that address.
     pub(super) async fn find_blocked_member_addresses(
         &self,
         connections: &Connections,
@@ -63,7 +64,7 @@ impl DecodedK3sCluster {
             let script = Script::new("trying the member address")
                 .set("member", new(name).map(|address| address.to_string()).unwrap_or_default())
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
-                // The address expires if the script is cut off.
+                // The address expires if the script is interrupted.
                 .line(r#"if ip address add "$member/32" dev lo valid_lft 20 preferred_lft 20 2>/dev/null; then lent=yes; fi"#);
             let script =
                 add_self_dial_steps(script).line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
@@ -76,14 +77,15 @@ impl DecodedK3sCluster {
     }
 }
 
-/// Has the script dial a closed port at the address `$member`, if the loopback interface has that address.
+/// Extends a script so that it dials a closed port at the address `$member`, if the loopback interface has that
+/// address.
 pub(super) fn add_self_dial_steps(script: Script) -> Script {
     let script = script
         .line(r#"itself=; if [ -n "$(ip -4 -o address show dev lo to "$member/32" 2>/dev/null)" ]; then itself="itself $member 9"; fi"#);
     dialing::add_dial_steps_with_extra_targets(script, &[], "$itself", SELF_DIAL_TIMEOUT_SECS, 1)
 }
 
-/// Reads the answer of [`add_self_dial_steps`].
+/// Whether the dial of [`add_self_dial_steps`] timed out, which means that the server's firewall drops it.
 pub(super) fn self_dial_timed_out(output: &Output) -> bool {
     matches!(
         dialing::parse_dial_results(output, SELF_DIAL_TIMEOUT_SECS).get("itself"),

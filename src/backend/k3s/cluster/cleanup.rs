@@ -1,4 +1,5 @@
-//! A k3s cluster as its state has it: asked whether it was founded, and taken off its servers.
+//! The k3s cluster as recorded in Terraform's state: checks whether it was bootstrapped, and removes its files from its
+//! servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,14 +38,15 @@ const CLEANUP_SCRIPT: Fragment = Fragment::commands(
     ],
 );
 
-/// A cluster as its state has it.
+/// A k3s cluster as recorded in Terraform's prior state.
 pub(crate) struct PriorK3sCluster {
     pub decoded: DecodedK3sCluster,
     pub is_bootstrapped: bool,
 }
 
 impl PriorK3sCluster {
-    /// The name of the server that a machine's member is of. Servers that were made by an earlier version have its address alone.
+    /// Returns the name of the server whose member runs on this machine. A machine that an earlier provider version set
+    /// up records only its member address, which is looked up.
     fn server_name_of(&self, machine: &MachineIdentity) -> Option<String> {
         let said = machine.member_name.as_ref()?;
         let Some(address) = said.strip_prefix('@') else {
@@ -55,7 +57,8 @@ impl PriorK3sCluster {
         found.map(|(name, _)| name.to_string())
     }
 
-    /// Identifies the members by the addresses in the state, and reaches the servers as `through` has them.
+    /// Queries all members. They are identified by the addresses in the prior state, and their servers are reached as
+    /// `through` describes them.
     pub(crate) async fn survey_members(
         &self,
         connections: &Connections,
@@ -68,7 +71,7 @@ impl PriorK3sCluster {
     }
 }
 
-/// The servers of a map with the machines that answered.
+/// Returns each server of the cluster with its location and, if it was reached, the identity of its machine.
 pub(crate) fn locate_servers(
     decoded: &DecodedK3sCluster,
     before: Option<&PriorK3sCluster>,
@@ -87,7 +90,8 @@ pub(crate) fn locate_servers(
     })
 }
 
-/// Asks the servers, unless this run knows that they have founded the cluster: another run may have. `None` if they don't say.
+/// Returns whether the cluster was bootstrapped, or `None` if its servers give no evidence. Queries the servers unless
+/// this run knows that it was, since another run may have bootstrapped it.
 pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
     let session = connections.session(cluster.id());
     if session.observations.is_bootstrapped() == Some(true) {
@@ -101,16 +105,17 @@ pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sC
         |_, host| async move { observe::observe(&host, cluster).await },
     );
     is_bootstrapped(&observe::to_decision_input(&observed.await))
-        .inspect(|founded| session.observations.record_bootstrapped(*founded))
+        .inspect(|bootstrapped| session.observations.record_bootstrapped(*bootstrapped))
 }
 
-/// A service that needs the translation, and the servers that run it.
+/// A service that needs the address translation, and the servers that run it.
 pub(crate) struct TranslationUser {
     pub service: String,
     pub running_on_servers: Vec<String>,
 }
 
-/// The servers on which another program than k3s uses the translation. All servers are asked first: one that is cleared would lose its peers.
+/// Returns the service other than k3s that still uses the address translation, and its servers. All servers are checked
+/// before any cleanup, since a server without the translation would lose its peers.
 pub(crate) async fn find_translation_user(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -127,9 +132,10 @@ pub(crate) async fn find_translation_user(
         host.run_checked(script).await
     })
     .await;
-    let running_on_servers = asked.into_iter().filter(|(_, seen)| {
-        seen.as_ref()
-            .is_ok_and(|seen| !ServiceState::main_unit(seen).is_stopped())
+    let running_on_servers = asked.into_iter().filter(|(_, observed)| {
+        observed
+            .as_ref()
+            .is_ok_and(|observed| !ServiceState::main_unit(observed).is_stopped())
     });
     let running_on_servers: Vec<String> = running_on_servers.map(|(name, _)| name).collect();
     (!running_on_servers.is_empty()).then(|| TranslationUser {
@@ -138,10 +144,10 @@ pub(crate) async fn find_translation_user(
     })
 }
 
-/// A cluster as its state has it.
+/// The backend that removes the files of a k3s cluster in the state from its servers.
 pub(crate) struct K3sClusterCleanup<'a> {
     pub connections: &'a Connections,
-    /// Whether it was founded, if the state settles that.
+    /// Whether the cluster was bootstrapped. `None` if the state does not settle that.
     pub known_bootstrapped: Option<bool>,
     pub cluster: &'a K3sClusterModel,
     pub connect_timeout: Duration,

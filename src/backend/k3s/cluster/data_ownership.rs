@@ -1,4 +1,4 @@
-//! Takes servers for the cluster's own that have its data and lack its ID.
+//! Recognizes servers that have the cluster's data but lack its ID file.
 
 use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
@@ -6,7 +6,8 @@ use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 impl K3sClusterBackend<'_> {
-    /// Notes the ID that these servers are about to get. One whose previous machine still runs k3s gets none: two processes would be one member.
+    /// Sets the cluster's ID in the observations of the servers that have its data and are about to get that ID. A
+    /// server whose previous machine still runs k3s is skipped: two processes would be one member.
     pub(super) async fn recognize_own_data(&self, staying: &mut ResultsByServer<K3sServerObservation>) {
         let (Some(before), cluster) = (self.prior, &self.decoded.cluster) else {
             return;

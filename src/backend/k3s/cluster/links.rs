@@ -1,4 +1,4 @@
-//! The links of k3s servers that are `outbound_only`.
+//! The SSH links of k3s servers that are `outbound_only`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl DecodedK3sCluster {
         })
     }
 
-    /// Makes the links. If one does not come up, all are put back as they were. Returns those that did not.
+    /// Creates the SSH links, and returns those that did not come up. If there are any, the prior links are restored.
     pub(super) async fn create_links(
         &self,
         connections: &Connections,
@@ -67,7 +67,8 @@ impl DecodedK3sCluster {
         down
     }
 
-    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
+    /// yet.
     pub(super) async fn close_removed_servers_links(
         &self,
         connections: &Connections,
@@ -86,7 +87,7 @@ impl DecodedK3sCluster {
         }
     }
 
-    /// Observes a server, and its links.
+    /// Observes a server, including its SSH links and whether it can reach its own member address.
     pub(crate) async fn observe_server_and_links(
         &self,
         host: &Host,
@@ -106,8 +107,8 @@ impl DecodedK3sCluster {
             script = addresses::add_self_dial_steps(script.set("member", address.to_string()));
         }
         let output = host.run_checked(&script).await?;
-        let mut seen = observe::parse_observation(&output, &self.cluster);
-        seen.member_address_is_blocked = addresses::self_dial_timed_out(&output);
-        Ok(self.flag_missing_fib_module(server, seen))
+        let mut observed = observe::parse_observation(&output, &self.cluster);
+        observed.member_address_is_blocked = addresses::self_dial_timed_out(&output);
+        Ok(self.flag_missing_fib_module(server, observed))
     }
 }

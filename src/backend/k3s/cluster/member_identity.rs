@@ -1,4 +1,5 @@
-//! Whether another k3s server answers at a public address. The certificates of k3s' etcd are for the names of nodes; addresses in them may be several servers'.
+//! Detects whether a different k3s server responds at a public address. Members are identified by the node names in
+//! their certificates, since several servers may share an address in them.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use crate::fleet::servers::address_check::MemberIdentifier;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::ResultsByServer;
 
-/// Identifies the members that answer at an address. `places` are the servers of the map, with the machines that answered.
+/// Returns the probe that identifies which member responds at an address, or `None` if no server has the peer CA.
+/// `places` are the cluster's servers with the machines that were reached.
 pub(super) fn member_identifier<'a>(
     connections: &'a Connections,
     decoded: &'a DecodedK3sCluster,

@@ -22,28 +22,31 @@ use crate::host::Fragment;
 
 const REMOVE_TRANSLATION_FUNCTION: Fragment = Fragment::functions(include_str!("untranslate.sh"), &[]);
 
-/// How long a server may take to be reached for an observation.
+/// How long to wait for the connection to a server that is to be observed.
 pub(crate) const OBSERVE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The desired cluster, with no unknown values.
+/// A k3s cluster's model without unknown values, with the topology and the address translation that are derived from
+/// it.
 pub(crate) struct DecodedK3sCluster {
     pub cluster: K3sClusterModel,
-    /// The same cluster for the code that etcd's clusters use.
+    /// This k3s cluster as an etcd cluster's model, for the code that both share.
     pub as_etcd_cluster: ClusterModel,
     pub topology: Topology,
-    /// None where k3s has no etcd of its own.
+    /// The address translation for the members of the embedded etcd. `None` with an external datastore.
     pub translation: Option<AddressTranslation>,
-    /// With a `datastore`: the rules that pods need where the servers advertise public addresses.
+    /// The address translation that pods need if the cluster has a `datastore` and its servers advertise public
+    /// addresses.
     pub pod_translation: Option<AddressTranslation>,
 }
 
 impl DecodedK3sCluster {
-    /// The source of the servers' nftables rules, if they get any.
+    /// Returns the address translation from which the servers' nftables rules are rendered, if they get any.
     pub(crate) fn translation_for_rules(&self) -> Option<&AddressTranslation> {
         self.translation.as_ref().or(self.pod_translation.as_ref())
     }
 
-    /// The service that closes silent connections. k3s runs as root, so only the member addresses tell its connections from those of other programs.
+    /// Returns the service that closes silent connections. k3s runs as root, so only the member addresses tell its
+    /// connections from those of other programs.
     pub(crate) fn reconnect_service(&self) -> DesiredReconnect {
         let translation = self
             .translation
@@ -62,17 +65,19 @@ impl DecodedK3sCluster {
         }
     }
 
-    /// Adds what the server lacks for its own rules.
-    fn flag_missing_fib_module(&self, server: &str, mut seen: K3sServerObservation) -> K3sServerObservation {
+    /// Marks an observed server as unable to take its nftables rules if they need the kernel module `nft_fib_ipv4` and
+    /// the server lacks it.
+    fn flag_missing_fib_module(&self, server: &str, mut observed: K3sServerObservation) -> K3sServerObservation {
         let rules = self.translation_for_rules().zip(ServerName::parse(server).ok());
-        if seen.lacks_fib_module && rules.is_some_and(|(rules, server)| rules.needs_nft_fib_module(&server)) {
-            seen.nftables_problem = Some(MISSING_FIB_MODULE_MESSAGE.to_owned());
+        if observed.lacks_fib_module && rules.is_some_and(|(rules, server)| rules.needs_nft_fib_module(&server)) {
+            observed.nftables_problem = Some(MISSING_FIB_MODULE_MESSAGE.to_owned());
             if self.translation.is_some() {
-                seen.contents
+                observed
+                    .contents
                     .missing_nat_requirement
                     .get_or_insert_with(|| MISSING_FIB_MODULE_MESSAGE.to_owned());
             }
         }
-        seen
+        observed
     }
 }

@@ -7,17 +7,18 @@ use crate::core::topology::{ClusterName, ServerName};
 use crate::fleet::servers::parallel::root_only_file;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 
-/// The parts that not every server gets.
+/// Selects the files and services that only some servers of a k3s cluster get.
 pub(super) struct OptionalWrites {
     pub nft_rules: bool,
     pub bootstrap_permit: bool,
-    /// The mark for the guard that the cluster has an agent token, or had one.
+    /// Whether to write the marker that tells the guard that the cluster has an agent token, or had one.
     pub agent_token_marker: bool,
-    /// Whether its service for silent connections has to be installed, changed or removed.
+    /// Whether the server's service for silent connections has to be installed, changed or removed.
     pub update_reconnect_service: bool,
 }
 
-/// Writes a server's translation and puts it into place; with the permit, where it is to found.
+/// Writes the cluster's ID and address translation on a server, and activates the translation. `parts` selects the
+/// rest, such as the bootstrap permit.
 pub(super) async fn write_cluster_files(
     host: &Host,
     decoded: &DecodedK3sCluster,
@@ -49,7 +50,8 @@ pub(super) async fn write_cluster_files(
             .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
             // The rules that are in force may be the previous ones.
             .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
-            // The machine may have had another name, with another address: packets for the next owner of that one must not end here.
+            // The machine may have had another name, with another address: packets for the next owner of that one must
+            // not end here.
             .line(
                 "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\
                  if [ -n \"$former\" ] && [ \"$former\" != \"$own\" ]; then ip address del \"$former/32\" dev lo 2>/dev/null || true; fi",
@@ -64,7 +66,7 @@ pub(super) async fn write_cluster_files(
     if parts.update_reconnect_service {
         script = decoded.reconnect_service().add_apply_steps(script);
     }
-    // An import reads the first mark, and the guard the second.
+    // An import reads the first marker, and the guard the second.
     for (is_due, mark) in [
         (cluster.private_flannel == Some(true), "private-flannel"),
         (parts.agent_token_marker, "had-agent-token"),

@@ -1,4 +1,5 @@
-//! Performs the steps that make or change a k3s cluster. [`crate::core::reconcile::cluster`] says which and when.
+//! Performs the steps that create or update a k3s cluster. [`crate::core::reconcile::cluster`] decides which steps run,
+//! and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -44,16 +45,16 @@ pub(crate) struct K3sClusterBackend<'a> {
     pub prior_cleanup: K3sClusterCleanup<'a>,
     pub prior: Option<&'a PriorK3sCluster>,
     pub decoded: &'a DecodedK3sCluster,
-    /// The servers at a new place. `None` if the cluster is new.
+    /// The servers whose location changes. `None` if the cluster is new.
     pub moved_servers: Option<BTreeSet<String>>,
     /// See [`ClusterChange::readdressed_k3s_servers`].
     pub readdressed_servers: BTreeSet<String>,
     pub failed_final_check: OnceLock<FailedCheck>,
-    /// The last observation of each server that stays and was reached.
+    /// The last observation of each desired server that was reached.
     pub last_observations: Mutex<BTreeMap<String, K3sServerObservation>>,
 }
 
-/// The reason why the last checks refuse a change.
+/// The reason why the final checks refuse a change of a k3s cluster.
 pub(crate) enum FailedCheck {
     TranslationInUse(TranslationUser),
     /// These servers can't reach the member addresses that they are to get.
@@ -66,7 +67,8 @@ pub(crate) struct FleetObservations {
     removed_servers: ResultsByServer<K3sServerObservation>,
 }
 
-/// `places` have the machines with the names of their members.
+/// Converts the observations of k3s servers to the input of the cluster loop. `places` supply the machines with the
+/// names of their members.
 fn to_decision_input(
     all: &ResultsByServer<K3sServerObservation>,
     places: &BTreeMap<String, LocatedServer>,
@@ -123,7 +125,8 @@ impl K3sClusterBackend<'_> {
         }
     }
 
-    /// The pairs whose addresses change. [`Self::first_failed_check`] tries the links.
+    /// Returns the directed pairs whose addresses change, except those over SSH links, which
+    /// [`Self::first_failed_check`] tests.
     fn changed_routes(&self) -> Vec<ChangedRoute> {
         let Some((before, rules)) = self
             .prior
@@ -134,7 +137,8 @@ impl K3sClusterBackend<'_> {
         let mut routes = routes::changed_routes(&before.topology, &self.decoded.topology);
         routes.retain(|route| !route.uses_ssh_link);
         for route in &mut routes {
-            // The present rules would send a connection to a member address along the old path, but only one to etcd's ports.
+            // The present rules would send a connection to a member address along the old path, but only one to etcd's
+            // ports.
             let is_translated = rules
                 .member_addresses()
                 .values()
@@ -150,21 +154,22 @@ impl K3sClusterBackend<'_> {
         self.last_observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The servers that do without the rules for pods, and why.
+    /// Returns the servers that can't take the nftables rules for pods, each with the reason.
     pub(crate) fn servers_without_pod_rules(&self) -> BTreeMap<String, String> {
-        let seen = self.lock_observations();
-        let lacking = seen.iter().filter(|_| self.decoded.pod_translation.is_some());
+        let observed = self.lock_observations();
+        let lacking = observed.iter().filter(|_| self.decoded.pod_translation.is_some());
         lacking
-            .filter_map(|(name, seen)| Some((name.clone(), seen.nftables_problem.clone()?)))
+            .filter_map(|(name, observed)| Some((name.clone(), observed.nftables_problem.clone()?)))
             .collect()
     }
 
-    /// A server that has not been observed may have any service.
+    /// Whether the server's service for silent connections differs from the desired one. `true` for a server that has
+    /// not been observed.
     fn has_reconnect_drift(&self, server: &str) -> bool {
         let desired = self.decoded.reconnect_service();
         self.lock_observations()
             .get(server)
-            .is_none_or(|seen| desired.drift(&seen.reconnect_service).is_some())
+            .is_none_or(|observed| desired.drift(&observed.reconnect_service).is_some())
     }
 
     fn connections(&self) -> &Connections {
@@ -175,7 +180,7 @@ impl K3sClusterBackend<'_> {
         locate_servers(self.decoded, self.prior, observed)
     }
 
-    /// The previous cluster, with only the servers that leave.
+    /// Returns the prior cluster's model with only the servers that this change removes.
     fn cluster_of_removed_servers(&self) -> K3sClusterModel {
         let mut leaving = self.prior_cleanup.cluster.clone();
         leaving
@@ -184,7 +189,8 @@ impl K3sClusterBackend<'_> {
         leaving
     }
 
-    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
+    /// yet.
     pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
         if let Some(before) = self.prior {
             self.decoded
@@ -198,7 +204,8 @@ impl K3sClusterBackend<'_> {
         }
     }
 
-    /// The links come last, since they are made to be checked.
+    /// Runs the final checks before any write, and returns the first that fails. The SSH links come last, since
+    /// checking them creates them.
     async fn first_failed_check(&self) -> Option<FailedCheck> {
         let (previous, within) = (
             self.prior.map(|before| &before.decoded),
@@ -227,8 +234,8 @@ impl K3sClusterBackend<'_> {
             self.prior_cleanup.connect_timeout,
             false,
             |name, host| async move {
-                let seen = observe::observe(&host, &self.decoded.cluster).await?;
-                Ok(self.decoded.flag_missing_fib_module(name, seen))
+                let observed = observe::observe(&host, &self.decoded.cluster).await?;
+                Ok(self.decoded.flag_missing_fib_module(name, observed))
             },
         )
         .await
@@ -267,7 +274,8 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
         Ok(before.survey_members(self.connections(), through).await)
     }
 
-    /// k3s lists its members by address, so a name in a peer URL identifies no server.
+    /// Returns the member list without a server name for members that the state lacks. k3s lists its members by
+    /// address, so a name in a peer URL identifies no server.
     fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.member_list.clone();
         list.entries
@@ -301,7 +309,7 @@ impl Backend for K3sClusterBackend<'_> {
         self.recognize_own_data(&mut desired_servers).await;
         let reached = desired_servers
             .iter()
-            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
+            .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.clone())));
         self.lock_observations().extend(reached);
         FleetObservations {
             desired_servers,
@@ -323,14 +331,14 @@ impl Backend for K3sClusterBackend<'_> {
         look: &FleetObservations,
         _: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<LocationError>> {
-        let answering = member_identifier(
+        let responding = member_identifier(
             self.connections(),
             self.decoded,
             &self.locate_servers(&look.desired_servers),
             &look.desired_servers,
         );
-        match answering.zip(self.moved_servers.as_ref()) {
-            Some((answering, moved)) => answering.find_misdirected_addresses(moved).await,
+        match responding.zip(self.moved_servers.as_ref()) {
+            Some((responding, moved)) => responding.find_misdirected_addresses(moved).await,
             None => BTreeMap::new(),
         }
     }
@@ -338,8 +346,8 @@ impl Backend for K3sClusterBackend<'_> {
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
         let mut old = self.prior_cleanup.cluster.clone();
         old.servers.retain(|name, _| names.contains(name));
-        let seen = self.observe_servers(&old).await;
-        to_decision_input(&seen, &self.locate_servers(&seen))
+        let observed = self.observe_servers(&old).await;
+        to_decision_input(&observed, &self.locate_servers(&observed))
     }
 
     async fn probe_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
@@ -353,8 +361,7 @@ impl Backend for K3sClusterBackend<'_> {
             timeout: self.prior_cleanup.connect_timeout,
         };
         // A new machine has no member that could lose a path.
-        let has_member =
-            |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(seen)) if !seen.contents.is_running);
+        let has_member = |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(observed)) if !observed.contents.is_running);
         let mut routes = self.changed_routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
         new_paths.test_routes(&routes).await
@@ -397,7 +404,10 @@ impl Backend for K3sClusterBackend<'_> {
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let without_rules = &self.servers_without_pod_rules();
         let agent_token_marker = self.decoded.cluster.agent_token_id.is_some()
-            || self.lock_observations().values().any(|seen| seen.had_agent_token);
+            || self
+                .lock_observations()
+                .values()
+                .any(|observed| observed.had_agent_token);
         let written = run_on_each_server(
             self.connections(),
             &self.decoded.cluster.servers,

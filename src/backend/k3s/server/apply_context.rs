@@ -1,4 +1,4 @@
-//! A k3s server that is to run, and the reasons why it does not.
+//! The context of one create or update of a k3s server, and the explanations of its failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,39 +27,41 @@ use crate::fleet::servers::clock::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, manual_commands};
 
+/// The inputs of one create or update of a k3s server.
 pub(crate) struct K3sServerApply<'a> {
     pub connections: &'a Connections,
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
-    /// None where k3s has no etcd of its own.
+    /// The address translation for the members of the embedded etcd. `None` with an external datastore.
     pub translation: Option<&'a AddressTranslation>,
-    /// The same cluster, as the etcd client sees it.
+    /// The k3s cluster as an etcd cluster's model, for the etcd client.
     pub as_etcd_cluster: &'a ClusterModel,
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
     pub cluster_size: ClusterSize,
     pub deadline: Instant,
-    /// The object that is to have it.
+    /// The claim of the Terraform object that is to own this k3s server.
     pub ownership_claim: &'a OwnershipClaim,
-    /// The version that it has run, as its state has it.
+    /// The k3s version that the server has run, according to its state.
     pub prior_version: Option<&'a str>,
-    /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
+    /// The path of the server's k3s binary and its expected SHA-256: the configured one, or else that of the last
+    /// apply.
     pub expected_binary_and_checksum: Option<(&'a str, &'a str)>,
     pub planned_restart: PlannedRestart,
 }
 
-/// What the plan says about a restart for which no file changes.
+/// Whether and why the plan restarts k3s even though no file changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PlannedRestart {
     NoRestart,
-    /// It shows one, which may be for the certificates.
+    /// The plan shows a restart, which may be for the renewal of certificates.
     ShownInPlan,
-    /// `restart_triggers` changes.
+    /// The plan restarts k3s because `restart_triggers` changes.
     ByRestartTriggers,
 }
 
-/// One that runs.
+/// The result of a successful create or update of a k3s server.
 pub(crate) struct K3sServerOutcome {
     pub installation: K3sInstallation,
     pub binary: K3sBinary,
@@ -72,7 +74,8 @@ impl K3sServerApply<'_> {
         self.connections.session(self.server.cluster.id())
     }
 
-    /// The URL of the server to join through, in its own network if possible. The token says which authority to trust.
+    /// Returns the URL of a healthy server to join through, in this server's network if possible, and that server's
+    /// join token. The token says which CA to trust.
     pub(super) async fn join_url_and_token(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
         let own = self.topology.find_server(&self.server.server).ok();
         let near = |name: &String| {
@@ -127,7 +130,7 @@ impl K3sServerApply<'_> {
             .await?)
     }
 
-    /// Its own server, where steps may take all the time that is left.
+    /// Connects to the server that is being created or updated. Steps on it may take all the time until the deadline.
     pub(super) async fn connect_to_own_server(&self) -> Result<Host, K3sApplyError> {
         match self.connect_to_server(&self.server.server).await {
             Err(K3sApplyError::ConnectionFailed(error)) => Err(K3sApplyError::OwnServerUnreachable(error)),
@@ -135,8 +138,9 @@ impl K3sServerApply<'_> {
         }
     }
 
-    /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
-    pub(super) async fn check_clock(&self, host: &Host, seen: &K3sInstallation) -> Result<(), K3sApplyError> {
+    /// Refuses a server whose clock is so far off that the run would wait in vain, unless its k3s works. k3s issues its
+    /// own certificates, and older ones may be valid there.
+    pub(super) async fn check_clock(&self, host: &Host, observed: &K3sInstallation) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
         let Some(far_off) = SevereClockSkew::detect(host, name).await else {
             return Ok(());
@@ -144,7 +148,7 @@ impl K3sServerApply<'_> {
         let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, name).await;
         let works = match self.etcd_client(tls.as_ref()) {
             Some(etcd_client) => etcd_client.query_status(name, QUERY_TIMEOUT).await.is_ok(),
-            None => !self.server.has_embedded_etcd() && seen.is_running(),
+            None => !self.server.has_embedded_etcd() && observed.is_running(),
         };
         if works {
             Ok(())
@@ -166,7 +170,7 @@ impl K3sServerApply<'_> {
         }
     }
 
-    /// The other members that take no part in the cluster.
+    /// Returns the other members that are down.
     pub(super) async fn other_members_down(&self) -> Vec<DownMember> {
         let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await;
         let etcd_client = self.etcd_client(tls.as_ref());
@@ -244,7 +248,7 @@ impl K3sServerApply<'_> {
     }
 }
 
-/// The text of a refusal. Some advice for `etcd_member` does not hold for k3s.
+/// Returns the message of a refusal in the terms of k3s, since some advice for `etcd_member` does not apply to it.
 fn k3s_refusal_message(refusal: &MemberRefusal, down: &[DownMember]) -> String {
     let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
     let names = if names.is_empty() {

@@ -1,4 +1,4 @@
-//! Brings the program of k3s onto a server.
+//! Installs the k3s binary on a server.
 
 use std::time::{Duration, Instant};
 
@@ -11,20 +11,21 @@ use crate::host::{DOWNLOAD_FUNCTION, Fragment, Host, RunError, Script, Upload};
 
 const DOWNLOAD_K3S_FUNCTIONS: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
-/// The program that a server is to run.
+/// The k3s binary that a server is to run.
 #[derive(Clone)]
 pub(crate) struct K3sBinary {
     pub path: String,
-    /// The version that it reports.
+    /// The version that the binary reports.
     pub version: String,
-    /// Its SHA-256.
+    /// The SHA-256 of the binary.
     pub checksum: Option<String>,
 }
 
-/// The checksum of a local program.
+/// Returns the SHA-256 of a local file, in hexadecimal.
 ///
 /// # Errors
-/// If it can't be read.
+///
+/// If the file can't be read.
 pub(super) fn local_checksum(path: &str) -> std::io::Result<String> {
     use sha2::{Digest as _, Sha256};
     let mut hash = Sha256::new();
@@ -32,26 +33,28 @@ pub(super) fn local_checksum(path: &str) -> std::io::Result<String> {
     Ok(format!("{:x}", hash.finalize()))
 }
 
-/// Where the program is to be on the server, and its SHA-256 if the configuration tells it. `None` while a local file can't be read.
+/// Returns the desired path of the k3s binary on the server, and its SHA-256 if the configuration determines it. `None`
+/// while a local file can't be read.
 pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(String, Option<String>)> {
     let Some(install) = &server.install else {
         return Some((release::install_path(server.version.as_ref()?), None));
     };
-    let given = install.sha256.as_ref().map(|sum| sum.to_ascii_lowercase());
+    let given = install.sha256.as_ref().map(|checksum| checksum.to_ascii_lowercase());
     if let Some(path) = &install.host_path {
         return Some((path.clone(), given));
     }
-    let sum = match &install.upload {
+    let checksum = match &install.upload {
         Some(local) => local_checksum(local).ok()?,
         None => given?,
     };
-    Some((binary_path_for_checksum(&sum), Some(sum)))
+    Some((binary_path_for_checksum(&checksum), Some(checksum)))
 }
 
-/// Brings the program onto the server, and checks what it is.
+/// Installs the k3s binary on the server, and checks its permissions, checksum and version.
 ///
 /// # Errors
-/// If it can't be brought there, or is none.
+///
+/// If it can't be installed, or fails a check.
 pub(super) async fn install_binary(
     host: &Host,
     server: &K3sServerModel,
@@ -138,8 +141,8 @@ pub(super) async fn install_binary(
         (None, _) => Err(failed(format!(
             "there is no k3s binary at {path}. Correct `install`, and apply again"
         ))),
-        (Some(found), Some(wanted)) if with_v_prefix(&found) != with_v_prefix(wanted) => Err(failed(format!(
-            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the configured version"
+        (Some(found), Some(desired)) if with_v_prefix(&found) != with_v_prefix(desired) => Err(failed(format!(
+            "the binary at {path} is k3s {found}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of the configured version"
         ))),
         (Some(version), _) => Ok(K3sBinary {
             path,
@@ -149,7 +152,7 @@ pub(super) async fn install_binary(
     }
 }
 
-/// Uploads a program that the server does not have. Returns the time for that, which does not count against `timeouts`.
+/// Uploads the k3s binary if the server lacks it. Returns the time that took, which does not count against `timeouts`.
 pub(super) async fn upload_binary_early(host: &Host, server: &K3sServerModel) -> Result<Duration, K3sApplyError> {
     let began = Instant::now();
     if server.install.as_ref().is_some_and(|install| install.upload.is_some())
@@ -164,7 +167,7 @@ pub(super) async fn upload_binary_early(host: &Host, server: &K3sServerModel) ->
     Ok(began.elapsed())
 }
 
-/// Makes the folder for a program, and returns the program's path on this server.
+/// Creates the directory for a k3s binary, and returns the binary's path on this server: `usual`, or the fallback path.
 async fn create_binary_dir(host: &Host, usual: &str) -> Result<String, RunError> {
     let script = Script::new("creating the directory for k3s").set("usual", usual).include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
@@ -174,11 +177,11 @@ async fn create_binary_dir(host: &Host, usual: &str) -> Result<String, RunError>
     })
 }
 
-/// Compares the SHA-256 of a program with the one that the configuration gives.
+/// Checks that a binary's SHA-256 is the one in `install.sha256`, if that is set.
 fn check_checksum(install: &InstallModel, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
-        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. This step changed nothing on this server. Check that the file is the build that you want. \
+        (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(format!(
+            "{path} has the SHA-256 {found}, but `sha256` is {desired}. This step changed nothing on this server. Check that the file is the build that you want. \
              If it is, correct `sha256`, and apply again"
         )),
         _ => Ok(()),

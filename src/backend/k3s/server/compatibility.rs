@@ -1,4 +1,4 @@
-//! A server's version, token and node password have to fit the other servers.
+//! Checks that a k3s server's version, token and node password are compatible with the other servers.
 
 use std::time::Duration;
 
@@ -18,23 +18,24 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const TEST_WIREGUARD_SCRIPT: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
 
 impl K3sServerApply<'_> {
-    /// Refuses a server that lacks what its options need.
+    /// Refuses a server that lacks something that its k3s options need: the encryption key file, the flannel interface,
+    /// or WireGuard.
     pub(super) async fn check_start_requirements(
         &self,
         host: &Host,
-        seen: &K3sInstallation,
+        observed: &K3sInstallation,
     ) -> Result<(), K3sApplyError> {
-        let before = seen.configuration.as_deref();
+        let before = observed.configuration.as_deref();
         // With an external datastore, the token file is the sign that k3s has run.
-        let has_data = seen.has_data || (!self.server.has_embedded_etcd() && seen.join_token.is_some());
-        let is_as_wanted = seen.service_state().is_active() && before == Some(self.configuration);
-        let (wanted, before) = (
+        let has_data = observed.has_data || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
+        let is_as_wanted = observed.service_state().is_active() && before == Some(self.configuration);
+        let (desired, before) = (
             parse_shared_options(self.configuration),
             before.map(parse_shared_options),
         );
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
         for requirement in requirements_to_check(
-            &wanted,
+            &desired,
             before.as_ref(),
             has_data,
             self.server.runs_agent(),
@@ -74,19 +75,21 @@ impl K3sServerApply<'_> {
         Ok(())
     }
 
-    /// If only some servers left VXLAN, their pods would not reach those of the others.
+    /// Refuses a switch from VXLAN if any server lacks WireGuard. If only some servers switched, their pods would not
+    /// reach those of the others.
     async fn check_all_have_wireguard(&self) -> Result<(), K3sApplyError> {
         let script = &Script::new("trying WireGuard").line(format!(
             "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TEST_WIREGUARD_SCRIPT}; }}; then tell lacks yes; fi"
         ));
         let (servers, within) = (&self.server.cluster.servers, std::time::Duration::from_secs(30));
-        let told = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
+        let reported = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
             host.run_checked(script).await
         });
-        let lacking = told
-            .await
-            .into_iter()
-            .find(|(_, told)| told.as_ref().is_ok_and(|told| told.value("lacks").is_some()));
+        let lacking = reported.await.into_iter().find(|(_, reported)| {
+            reported
+                .as_ref()
+                .is_ok_and(|reported| reported.value("lacks").is_some())
+        });
         lacking.map_or(Ok(()), |(server, _)| {
             Err(K3sApplyError::RequirementMissing {
                 server,
@@ -95,7 +98,8 @@ impl K3sServerApply<'_> {
         })
     }
 
-    /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.
+    /// Writes a rotated token to the server. This happens before the server's turn, since any restart needs the new
+    /// token.
     pub(super) async fn update_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
         let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
         if let (true, Some(token)) = (
@@ -117,13 +121,14 @@ impl K3sServerApply<'_> {
         Ok(())
     }
 
-    /// Refuses a version that is too far from the others. Has the cluster forget the node password of a previous machine with this name.
+    /// Refuses a version that is too far from those of the other servers. For a new node, deletes the node password of
+    /// a previous machine with this name.
     pub(super) async fn check_skew_and_reset_password(
         &self,
-        seen: &K3sInstallation,
+        observed: &K3sInstallation,
         version: &str,
     ) -> Result<(), K3sApplyError> {
-        let is_new_node = self.server.runs_agent() && !seen.is_running() && !seen.has_node_password;
+        let is_new_node = self.server.runs_agent() && !observed.is_running() && !observed.has_node_password;
         let is_new_version = self.prior_version != Some(version);
         if !is_new_node && !is_new_version {
             return Ok(());
@@ -138,7 +143,7 @@ impl K3sServerApply<'_> {
         match first_incompatible_server(version, &versions, self.server.has_embedded_etcd()).filter(|_| is_new_version)
         {
             // A server that is behind may catch up.
-            Some((.., VersionRefusal::Downgrade)) if !seen.was_never_installed() => {}
+            Some((.., VersionRefusal::Downgrade)) if !observed.was_never_installed() => {}
             Some((other, runs, refusal)) => {
                 return Err(K3sApplyError::VersionSkew {
                     desired_version: version.to_owned(),
@@ -173,10 +178,11 @@ impl K3sServerApply<'_> {
         Ok(())
     }
 
-    /// Before a join: k3s' network policy controller exits if the Node has the address of a previous machine. And once k3s finalizes a deleted
-    /// Node, it removes the member that the Node names by then.
+    /// Deletes the Node object of a previous machine before the server joins. k3s' network policy controller exits if
+    /// the Node has that machine's address. And once k3s finalizes a deleted Node, it removes the member that the Node
+    /// names by then.
     pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
-        let (node, answering) = (self.server.node_name(), survey.member_list.healthy_servers());
+        let (node, responding) = (self.server.node_name(), survey.member_list.healthy_servers());
         let has_member = survey
             .members
             .iter()
@@ -197,7 +203,7 @@ impl K3sServerApply<'_> {
                 .find_server(name)
                 .is_ok_and(|(_, server)| !server.outbound_only)
         };
-        let on: Vec<&String> = answering.iter().filter(has_api).collect();
+        let on: Vec<&String> = responding.iter().filter(has_api).collect();
         loop {
             let stale = NodeObject::StaleNode(&address);
             let Err(why) = delete_node_object(self.connections, &self.server.cluster, &on, node, stale).await else {

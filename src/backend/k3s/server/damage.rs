@@ -14,7 +14,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 
 impl K3sServerApply<'_> {
-    /// Says what is wrong with the server's data, and what to do.
+    /// Builds the error that says what is wrong with the server's data, and how to repair it.
     pub(super) async fn damaged_data_error(&self, tls: Option<&TlsMaterial>, damage: &DataDamage) -> K3sApplyError {
         let advice = self.damage_repair_advice(tls, damage).await;
         K3sApplyError::CopiedData {
@@ -23,7 +23,7 @@ impl K3sServerApply<'_> {
         }
     }
 
-    /// The way out, if damaged data has ended k3s.
+    /// Returns advice on the repair if k3s' log shows that it exited because of damaged data.
     pub(super) async fn repair_advice_from_log(&self, host: &Host) -> Option<String> {
         let damage = observe_service::read_start_log(host, "k3s.service").await.damage?;
         let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await;

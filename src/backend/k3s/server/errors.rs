@@ -1,4 +1,4 @@
-//! Why a k3s server is not up, as a user reads it.
+//! The errors of a k3s server's create or update, with the messages that users read.
 
 use crate::core::membership::k3s::K3sRefusal;
 use crate::core::membership::k3s::requirements::StartRequirement;
@@ -19,25 +19,25 @@ use crate::host::RunError;
 pub(crate) enum K3sApplyError {
     #[error(transparent)]
     ConnectionFailed(#[from] ConnectionError),
-    /// Its own server was not reached, so this step changed nothing.
+    /// The server that is to be created or updated was not reached, so nothing was changed.
     #[error(transparent)]
     OwnServerUnreachable(ConnectionError),
     #[error(transparent)]
     ScriptFailed(#[from] RunError),
-    /// The program is not there.
+    /// The k3s binary could not be installed on the server.
     #[error("k3s could not be installed on server {server}: {why}")]
     BinaryInstallFailed { server: String, why: String },
-    /// This version can't follow the one that was there.
+    /// The server can't change from the k3s version that it has run to the desired one.
     #[error("server {server} has run k3s {from_version}, and the binary to install is k3s {to_version}. {refusal}")]
     VersionChangeRefused {
         server: String,
-        /// The version that it has run.
+        /// The k3s version that the server has run.
         from_version: String,
-        /// The version of the program.
+        /// The version of the binary that is to be installed.
         to_version: String,
         refusal: VersionRefusal,
     },
-    /// Another server runs a version that is too far away.
+    /// Another server runs a k3s version that is too far from the desired one.
     #[error(
         "k3s {desired_version} can't run in one cluster with server {other_server}, which runs {other_version}: {refusal}. k3s was not started or restarted."
     )]
@@ -52,32 +52,32 @@ pub(crate) enum K3sApplyError {
         server: String,
         requirement: StartRequirement,
     },
-    /// The token is not the cluster's.
+    /// The configured token is not the cluster's token.
     #[error("{0}.")]
     WrongToken(#[from] TokenMismatch),
     #[error("server {server} {refusal}.")]
     Refused {
-        /// The server that is in the way.
+        /// The server whose state causes the refusal, which may be another one.
         server: String,
         refusal: K3sRefusal,
     },
-    /// Its data is another server's, or another server has its data.
+    /// The server has a copy of another server's data, or another server has a copy of its data.
     #[error("server {server}: {advice}")]
     CopiedData {
         server: String,
-        /// The explanation, the repair, and whether that is safe now.
+        /// The message that explains the copied data, how to repair it, and whether that is safe now.
         advice: String,
     },
     #[error("server {server} was not changed: {why}.{}", unhealthy_members_paragraph(.members_down))]
     NotChanged {
         server: String,
         why: String,
-        /// The members that it waits for.
+        /// The members that are down, and that the server waited for.
         members_down: Vec<DownMember>,
-        /// The code of the obstacle, unless a step failed.
+        /// The code of the loop's error, or `None` if a step failed.
         code: Option<&'static str>,
     },
-    /// k3s would not have it join.
+    /// k3s would refuse the server's join, since options that all servers must share differ.
     #[error(
         "server {server} did not join, because its options differ: {}, which is the value on server {other_server}. k3s refuses a server whose \
          options differ from the cluster's. If the other servers have restarted with the new options by now, apply again. If not, revert that \
@@ -86,36 +86,36 @@ pub(crate) enum K3sApplyError {
     )]
     SharedOptionsDiffer {
         server: String,
-        /// One that is in.
+        /// A server that is already in the cluster, and whose options differ.
         other_server: String,
         differences: Vec<OptionDifference>,
         /// The code of the refusal.
         code: &'static str,
     },
-    /// The clock of its server is far off.
+    /// The server's clock is far from the provider's.
     #[error("k3s was not changed: {0}. Then apply again")]
     ServerClockFarOff(SevereClockSkew),
-    /// It was not its turn.
+    /// The server did not get its turn to change the cluster, which includes the cluster lock.
     #[error("server {server} was not changed: {source}{}", .source.longer_timeout_advice())]
     TurnNotAcquired { server: String, source: TurnError },
     /// The service failed, or did not become ready.
     #[error("k3s on server {server} {failure}. The last lines of its log:\n{log}")]
     NotReady {
         server: String,
-        /// How it failed, as the end of a sentence.
+        /// How k3s failed, as the end of a sentence.
         failure: String,
-        /// From the journal.
+        /// The last lines of k3s' log.
         log: String,
     },
-    /// The cluster's etcd did not do what was asked.
+    /// The cluster's etcd did not carry out a change of the member list.
     #[error("{operation} did not succeed for server {server}: {last_error}")]
     MembershipChangeFailed {
         server: String,
-        /// The operation that was tried.
+        /// A description of the operation that failed, for the message.
         operation: &'static str,
         last_error: Box<EtcdClientError>,
     },
-    /// Some directed pairs are not connected.
+    /// Some etcd members are not connected to each other. Each string describes one directed pair.
     #[error(
         "k3s is running, but not all etcd members were seen to reach each other:\n{}\n\nCheck that these servers reach each other on TCP port 2380, \
          and apply again.",
@@ -137,14 +137,14 @@ fn format_differences(differences: &[OptionDifference]) -> String {
 }
 
 impl K3sApplyError {
-    /// Whether its own server was not reached, and this step changed nothing.
+    /// Whether the server that is to be created or updated was not reached, so that nothing was changed.
     pub(crate) fn own_server_is_unreachable(&self) -> bool {
         matches!(self, Self::OwnServerUnreachable(ConnectionError::Connect(_)))
     }
 
-    /// The code of the refusal or obstacle behind this error.
+    /// Returns the diagnostic code of this error.
     pub(crate) fn code(&self) -> &'static str {
-        let obstacle = match self {
+        let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::VersionChangeRefused { refusal: misstep, .. } | Self::VersionSkew { refusal: misstep, .. } => {
                 return misstep.into();
@@ -164,7 +164,7 @@ impl K3sApplyError {
             }
             other => ReconcileMemberError::StepFailed(other),
         };
-        obstacle.code()
+        error.code()
     }
 }
 

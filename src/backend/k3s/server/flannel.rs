@@ -4,7 +4,8 @@ use super::model::{K3sServerModel, parse_shared_options};
 use crate::core::membership::k3s::flannel::{NetworkInterfaces, desired_flannel_iface, outdated_interfaces};
 use crate::host::{FileSpec, Fragment, Output, Script};
 
-/// The interface is known only on the server, so it is not among the options that a plan renders.
+/// The k3s configuration file that sets `flannel-iface`. The interface is known only on the server, so it is not among
+/// the options that a plan renders.
 const FLANNEL_CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml";
 const OBSERVE_INTERFACES_SCRIPT: Fragment = Fragment::commands(include_str!("flannel.sh"), &[]);
 
@@ -32,23 +33,24 @@ pub(super) fn parse_interfaces(output: &Output) -> NetworkInterfaces {
     }
 }
 
-/// The value of `flannel-iface` that keeps this server's pods on the private network, if they need one.
+/// Returns the value of `flannel-iface` that keeps this server's pods on the private network, or `None` if no such
+/// option is needed.
 pub(crate) fn needed_interface<'a>(
     server: &K3sServerModel,
     configuration: &str,
-    seen: &'a NetworkInterfaces,
+    observed: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
     let is_chosen = server.config.iter().any(|config| config.contains_key("flannel-iface"));
-    desired_flannel_iface(&parse_shared_options(configuration), is_chosen, seen).filter(|_| server.runs_agent())
+    desired_flannel_iface(&parse_shared_options(configuration), is_chosen, observed).filter(|_| server.runs_agent())
 }
 
-/// The value that the provider writes.
+/// Returns the `flannel-iface` that the provider writes: the needed one, if the cluster has `private_flannel`.
 pub(crate) fn interface_to_write<'a>(
     server: &K3sServerModel,
     configuration: &str,
-    seen: &'a NetworkInterfaces,
+    observed: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
-    needed_interface(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
+    needed_interface(server, configuration, observed).filter(|_| server.cluster.private_flannel == Some(true))
 }
 
 pub(super) fn add_write_interface_steps(script: Script, interface: Option<&str>) -> Script {
@@ -61,7 +63,8 @@ pub(super) fn add_write_interface_steps(script: Script, interface: Option<&str>)
     }
 }
 
-/// Deletes the interfaces of the backend that k3s ran with before, if it gets another one. k3s has to be stopped.
+/// Extends a script so that it deletes the interfaces of the previous flannel backend, if the backend changes. k3s has
+/// to be stopped.
 pub(super) fn add_delete_old_interfaces_steps(script: Script, configuration: &str, before: Option<&str>) -> Script {
     let outdated = outdated_interfaces(
         &parse_shared_options(configuration),

@@ -47,42 +47,42 @@ const CANCEL_JOIN_SCRIPT: Fragment = Fragment::commands(include_str!("stop_joini
 #[derive(Clone, Debug, Default)]
 pub(crate) struct K3sInstallation {
     pub configuration: Option<String>,
-    /// The unit and what it starts.
+    /// The contents of k3s' service unit, and of the guard script that it starts.
     pub unit_and_guard: (Option<String>, Option<String>),
     pub binary_path: Option<String>,
-    /// The version that the requested program reports.
+    /// The version that the requested k3s binary reports.
     pub version: Option<String>,
-    /// The SHA-256 of that program.
+    /// The SHA-256 of the requested k3s binary.
     pub binary_checksum: Option<String>,
-    /// A path of that program that users other than root can change.
+    /// The path of the requested binary or of a parent directory, if a user other than root can modify it.
     pub non_root_writable_path: Option<String>,
     /// The service's state, as systemd names it.
     pub service_active_state: Option<String>,
-    /// Whether systemd starts it again and again.
+    /// Whether systemd keeps restarting k3s.
     pub is_crash_looping: bool,
-    /// The object of Terraform's that it belongs to.
+    /// The Terraform object that owns this k3s server.
     pub owning_object: Option<TerraformObjectId>,
-    /// It was to be restarted, and was not.
+    /// Whether k3s was marked for a restart that has not happened yet.
     pub restart_pending: bool,
-    /// Its member was removed from the cluster, as k3s itself reports.
+    /// Whether k3s reports that its etcd member was removed from the cluster.
     pub member_was_removed: bool,
-    /// The purpose and expiry time of each expired certificate of its etcd.
+    /// The purpose and expiry time of each expired certificate of k3s' etcd.
     pub expired_certificates: BTreeMap<&'static str, OffsetDateTime>,
     pub expiring_certificates: Option<ExpiringCertificates>,
-    /// Whether it has a write-ahead log of etcd.
+    /// Whether the server has a write-ahead log of etcd.
     pub has_data: bool,
     pub runs_without_wal: bool,
-    /// The ID of the member whose data it has.
+    /// The ID of the etcd member whose data the server has.
     pub member_id_in_data: Option<u64>,
-    /// Whether it has the password of its node.
+    /// Whether the server has the password file of its Kubernetes node.
     pub has_node_password: bool,
     /// The configuration for `kubectl`.
     pub kubeconfig: Option<Secret>,
-    /// The token with the authority's checksum.
+    /// The token for joining through this server, which includes the CA's checksum.
     pub join_token: Option<Secret>,
-    /// The agent token that its options name.
+    /// The agent token in the file that the server's options name.
     pub agent_token: Option<Secret>,
-    /// Whether its file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
+    /// Whether the server's file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
     pub encryption_config_lacks_key: bool,
     pub interfaces: NetworkInterfaces,
 }
@@ -101,7 +101,8 @@ impl K3sInstallation {
         self.binary_path.is_none() && self.configuration.is_none()
     }
 
-    /// Whether what runs there has exactly this. The guard is read at each start: another one needs no restart.
+    /// Whether the installed options, binary path, unit and flannel interface are exactly the desired ones. The guard
+    /// is not compared: it is read at each start, so a new one needs no restart.
     pub(crate) fn matches_desired(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
         let unit = unit::render_k3s_unit(&server.cluster.name, server.has_embedded_etcd());
         self.configuration.as_deref() == Some(configuration)
@@ -111,7 +112,8 @@ impl K3sInstallation {
                 == flannel::interface_to_write(server, configuration, &self.interfaces)
     }
 
-    /// Whether it runs, and a restart changes what it runs with.
+    /// Whether k3s runs and needs a restart: one is pending, a certificate has expired, or the installed files differ
+    /// from the desired ones.
     pub(super) fn needs_restart(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
         self.is_running()
             && (self.restart_pending
@@ -119,7 +121,7 @@ impl K3sInstallation {
                 || !self.matches_desired(server, configuration, binary))
     }
 
-    /// Whether a restart is due for its certificates.
+    /// Whether k3s runs and has certificates that expire soon, which a restart would renew.
     pub(crate) fn needs_restart_to_renew_certs(&self) -> bool {
         self.is_running()
             && self
@@ -127,29 +129,30 @@ impl K3sInstallation {
                 .is_some_and(|expiring| !expiring.restart_did_not_renew)
     }
 
-    /// Whether the program is another than the one with this SHA-256.
+    /// Whether the binary's SHA-256 differs from the expected one. `false` if either is unknown.
     pub(crate) fn binary_checksum_differs(&self, left: Option<&str>) -> bool {
         self.binary_checksum.is_some() && left.is_some() && self.binary_checksum.as_deref() != left
     }
 
-    /// Whether the guard is an earlier one.
+    /// Whether the server has a guard script that differs from the one that this provider version writes.
     pub(super) fn has_outdated_guard(&self, cluster: &str) -> bool {
         self.unit_and_guard.1.is_some() && self.unit_and_guard.1 != Some(unit::render_guard(cluster))
     }
 }
 
-/// Looks at one server. `wanted` is the program whose version is asked for.
+/// Observes k3s on one server. `desired` is the path of the binary whose version and checksum are read, or empty.
 ///
 /// # Errors
+///
 /// If the script fails.
 pub(crate) async fn observe_installation(
     host: &Host,
     server: &K3sServerModel,
-    wanted: &str,
+    desired: &str,
 ) -> Result<K3sInstallation, RunError> {
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
-        .set("wanted", wanted)
+        .set("wanted", desired)
         .set("head", wal::HEAD_LEN.to_string())
         .include(OBSERVE_SCRIPT);
     Ok(parse_installation(
@@ -182,7 +185,10 @@ fn parse_installation(output: &Output) -> K3sInstallation {
         unit_and_guard: (text("unit"), text("guard")),
         binary_path: output.value("binary").map(str::to_owned),
         version: output.value("version").map(str::to_owned),
-        binary_checksum: output.value("sum").filter(|sum| !sum.is_empty()).map(str::to_owned),
+        binary_checksum: output
+            .value("sum")
+            .filter(|checksum| !checksum.is_empty())
+            .map(str::to_owned),
         non_root_writable_path: output
             .value("loose")
             .filter(|loose| !loose.is_empty())
@@ -201,13 +207,13 @@ fn parse_installation(output: &Output) -> K3sInstallation {
     }
 }
 
-/// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
+/// Whether k3s failed, or systemd keeps restarting it. `output` has `ActiveState` and `NRestarts`.
 pub(crate) fn service_has_failed(output: &Output) -> bool {
     let service = ServiceState::main_unit(output);
     service.has_failed() || (!service.is_active() && service.restart_count().is_some_and(|count| count >= 4))
 }
 
-/// Has the next apply restart k3s, whatever becomes of this one.
+/// Returns a script that marks k3s for a restart, so that the next apply restarts it even if this one fails.
 pub(super) fn mark_restart_pending_script(cluster: &str) -> Script {
     Script::new("noting that k3s has to be restarted")
         .set("etc", cluster_config_dir(cluster))
@@ -220,17 +226,18 @@ pub(crate) fn with_v_prefix(text: &str) -> String {
     format!("v{}", text.trim_start_matches('v'))
 }
 
-/// The right of a server without data to start.
+/// The permit that allows a k3s server without data to start once.
 #[derive(Clone, Debug)]
 pub(super) enum StartPermit {
-    /// None: it has data, or needs none.
+    /// No permit: the server has data, or needs none.
     None,
     Bootstrap,
-    /// To join through this address.
+    /// A permit to join the cluster through the server at this URL.
     Join(String),
 }
 
-/// Comes before the removal of the server's member. Otherwise a k3s without data would add itself again at once, by its joining permit.
+/// Returns a script that removes k3s' joining permit. It must run before the server's member is removed, or a k3s
+/// without data would add itself again at once.
 pub(super) fn cancel_join_script(cluster: &str) -> Script {
     Script::new("keeping k3s from joining by itself")
         .set("etc", cluster_config_dir(cluster))
@@ -238,7 +245,7 @@ pub(super) fn cancel_join_script(cluster: &str) -> Script {
         .include(CANCEL_JOIN_SCRIPT)
 }
 
-/// Brings the guard up to date, which the next start reads.
+/// Returns a script that updates the guard, which k3s' next start reads.
 pub(super) fn update_guard_script(cluster: &str) -> Script {
     let etc = cluster_config_dir(cluster);
     Script::new("writing what starts k3s")
@@ -252,19 +259,19 @@ pub(super) fn update_guard_script(cluster: &str) -> Script {
         ))
 }
 
-/// The tokens that a start writes.
+/// The tokens that are written to the server before k3s starts.
 #[derive(Clone, Copy)]
 pub(super) struct StartTokens<'a> {
-    /// `None` leaves the server's token as it is.
+    /// The server token to write. `None` leaves the token on the server as it is.
     pub server_token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
 }
 
-/// Files, permits and start, in one script. A running k3s is restarted.
+/// Returns the script that writes k3s' files and permit, and starts it. A running k3s is restarted.
 pub(super) fn install_and_start_script(
     server: &K3sServerModel,
     configuration: &str,
-    seen: &K3sInstallation,
+    observed: &K3sInstallation,
     binary: &str,
     tokens: StartTokens<'_>,
     permit: &StartPermit,
@@ -279,14 +286,14 @@ pub(super) fn install_and_start_script(
         .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$etc\" /etc/rancher/k3s/config.yaml.d; umask 077")
         .line("only_roots \"$etc\"; only_roots /etc/rancher/k3s/config.yaml.d")
-        // Until it runs with these files.
+        // The marker stays until k3s runs with these files.
         .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"");
-    // Before the options that name it.
+    // The agent token is written before the options that name its file.
     let agent_file = server.agent_token_file();
     if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent_token) {
         script = script.write_file(&FileSpec::owned_by_root(file, 0o600, format!("{}\n", token.expose())));
     }
-    script = flannel::add_write_interface_steps(script, flannel::interface_to_write(server, configuration, &seen.interfaces))
+    script = flannel::add_write_interface_steps(script, flannel::interface_to_write(server, configuration, &observed.interfaces))
         .write_file(&FileSpec::owned_by_root(CONFIG_FILE, 0o600, configuration))
         .write_file(&FileSpec::owned_by_root(
             crate::host::unit::unit_path("k3s.service"),
@@ -316,7 +323,7 @@ pub(super) fn install_and_start_script(
     if let Some(object) = object {
         script = script.write_file(&object);
     }
-    if let Some(expiring) = seen.expiring_certificates {
+    if let Some(expiring) = observed.expiring_certificates {
         script = script.write_file(&FileSpec::owned_by_root(
             format!("{etc}/restarted-with"),
             0o644,
@@ -357,11 +364,11 @@ pub(super) fn install_and_start_script(
             .set("stamp", file_name_timestamp())
             .include(MOVE_OLD_CAS_ASIDE_SCRIPT);
     }
-    flannel::add_delete_old_interfaces_steps(script, configuration, seen.configuration.as_deref())
+    flannel::add_delete_old_interfaces_steps(script, configuration, observed.configuration.as_deref())
         .line("service_begin start k3s.service")
 }
 
-/// The administrator's kubeconfig. `None` if k3s has not run.
+/// Reads the administrator's kubeconfig from the server. `None` if k3s has not run.
 pub(crate) async fn read_kubeconfig(host: &Host) -> Result<Option<String>, RunError> {
     let script = Script::new("reading the kubeconfig").line("tell_file kubeconfig /etc/rancher/k3s/k3s.yaml");
     Ok(host

@@ -13,7 +13,7 @@ pub(crate) mod release;
 pub(crate) mod removal;
 mod steps;
 
-/// The name of a k3s server in this process. It is the same for each of its objects.
+/// Returns the key that identifies a k3s server within this process, whichever Terraform object owns it.
 pub(crate) fn server_resource_key(id: &str, server: &str) -> String {
     format!("k3s {id}/{server}")
 }

@@ -19,26 +19,28 @@ impl K3sServerModel {
         off.is_none_or(|off| off != "true")
     }
 
-    /// The file with the cluster's agent token. Its name changes with the token, so the options tell which token a server runs with.
+    /// The file with the cluster's agent token. Its name changes with the token, so the options tell which token a
+    /// server runs with.
     pub fn agent_token_file(&self) -> Option<String> {
         let id = self.cluster.agent_token_id.as_ref()?;
         let id: String = id.chars().filter(char::is_ascii_alphanumeric).collect();
         Some(format!("{AGENT_TOKEN_FILE_PREFIX}{id}"))
     }
 
-    /// The name of its Kubernetes node.
+    /// Returns the name of the server's Kubernetes node.
     pub fn node_name(&self) -> &str {
         let named = self.config.as_ref().and_then(|config| config.get("node-name"));
         named.map_or(self.server.as_str(), String::as_str)
     }
 }
 
-/// Where the program is on the server, for this checksum.
+/// Returns the path on the server of the k3s binary with this checksum.
 pub(super) fn binary_path_for_checksum(sha256: &str) -> String {
     format!("/usr/local/lib/etcd-k3s/{}/k3s", sha256.get(..16).unwrap_or(sha256))
 }
 
-/// Options that this provider sets, or that would break what it does.
+/// The k3s options that users can't set, each with the reason: the provider sets them, or they would break what it
+/// does.
 pub(crate) const RESERVED_OPTIONS: &[(&str, &str)] = &[
     ("token", "the token comes from the cluster"),
     ("token-file", "the token comes from the cluster"),
@@ -118,7 +120,7 @@ pub(crate) const RESERVED_OPTIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The file with k3s' options, without secrets. `None` if the server is not in the topology.
+/// Renders the file with k3s' options, without secrets. `None` if the server is not in the topology.
 pub(crate) fn render_config(
     server: &K3sServerModel,
     topology: &Topology,
@@ -144,12 +146,14 @@ pub(crate) fn render_config(
         set("node-external-ip", public.to_string());
     }
     if place.outbound_only {
-        // Pods and agents could not reach it. k3s calls this a dedicated etcd node (https://docs.k3s.io/installation/server-roles).
+        // Pods and agents could not reach it. k3s calls this a dedicated etcd node
+        // (https://docs.k3s.io/installation/server-roles).
         for part in ["disable-apiserver", "disable-controller-manager", "disable-scheduler"] {
             set(part, "true".to_owned());
         }
     }
-    // The same on all servers, whatever addresses they have: k3s has none join that differs.
+    // These options are equal on all servers, whatever their addresses: k3s refuses the join of a server on which they
+    // differ.
     if server.cluster.spans_networks(topology) {
         set("flannel-external-ip", "true".to_owned());
         set("flannel-backend", "wireguard-native".to_owned());
@@ -224,11 +228,11 @@ pub(crate) fn render_config(
 }
 
 pub(super) const TOKEN_FILE: &str = "/etc/rancher/k3s/etcd-k3s.token";
-/// The beginning of the path of each agent token.
+/// The start of the path of each agent token file. The token's ID follows it.
 pub(crate) const AGENT_TOKEN_FILE_PREFIX: &str = "/etc/rancher/k3s/etcd-k3s.agent-token.";
 pub(super) const CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
-/// The shared options in a configuration file.
+/// Returns the options of a k3s configuration file that must be equal on all servers.
 pub(crate) fn parse_shared_options(configuration: &str) -> SharedOptions {
     SharedOptions::from_config(&parse_options(configuration))
 }
@@ -257,7 +261,8 @@ fn parse_options(configuration: &str) -> BTreeMap<String, Vec<String>> {
     options.collect()
 }
 
-/// The `config` of a server with this file of options. `plain` is the file that the server would have without a `config`.
+/// Infers the attribute `config` of a server from its k3s configuration file. `plain` is the file that the server would
+/// have without a `config`.
 pub(crate) fn infer_user_config(configuration: &str, plain: &str) -> BTreeMap<String, String> {
     let plain = parse_options(plain);
     let owned = |option: &str| RESERVED_OPTIONS.iter().any(|(owned, _)| *owned == option);
@@ -280,7 +285,7 @@ pub(crate) fn infer_user_config(configuration: &str, plain: &str) -> BTreeMap<St
     further.collect()
 }
 
-/// The elements of a list in JSON, or the text itself.
+/// Returns the elements of `value` if it is a JSON array, or else `value` as the only element.
 fn parse_list_or_single(value: &str) -> Vec<String> {
     let Ok(serde_json::Value::Array(all)) = serde_json::from_str(value) else {
         return vec![value.to_owned()];

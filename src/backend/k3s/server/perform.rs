@@ -1,4 +1,5 @@
-//! Performs the steps of bringing a k3s server up. [`crate::core::reconcile::member`] says which and when.
+//! Performs the steps of a k3s server's create or update. [`crate::core::reconcile::member`] decides which steps run,
+//! and when.
 
 mod k3s;
 
@@ -41,9 +42,10 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
 use crate::fleet::members::turn::take_cluster_lock;
 use crate::host::{Host, Script, Secret};
 
-/// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
+/// The pause after a survey in which the server's member did not respond. Each survey connects to all members.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
+/// The backend of the member loop: one k3s server's apply, with the connection to that server.
 struct K3sServerBackend<'a, 'b> {
     apply: &'a K3sServerApply<'b>,
     host: &'a Host,
@@ -53,10 +55,11 @@ struct K3sServerBackend<'a, 'b> {
     last_survey: Mutex<LastSurvey>,
 }
 
-/// The last answers of the other servers.
+/// What the last queries of the other servers returned.
 #[derive(Default)]
 struct LastSurvey {
-    /// A server with the cluster's data. A server without data may have certificates of another cluster.
+    /// The server to borrow a client certificate from: one with the cluster's data. A server without data may have
+    /// certificates of another cluster.
     certificate_source_server: Option<String>,
     member_list_is_unconfirmed: bool,
     server_names_by_id: BTreeMap<u64, String>,
@@ -64,10 +67,11 @@ struct LastSurvey {
 }
 
 impl K3sServerApply<'_> {
-    /// Brings the server up.
+    /// Creates or updates the k3s server, until it runs as desired.
     ///
     /// # Errors
-    /// If that failed, or is not allowed.
+    ///
+    /// If a step fails, or the change is refused.
     pub(crate) async fn run(&mut self) -> Result<K3sServerOutcome, K3sApplyError> {
         let session = self.session();
         session.member_changes.announce_incoming(&self.server.server);
@@ -96,7 +100,7 @@ impl K3sServerApply<'_> {
         let limits = self.connections.call_limits(self.deadline)?;
         let unverified_servers = match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
             Ok(up) => up.verification.unwrap_or_default(),
-            Err(obstacle) => return Err(self.to_apply_error(obstacle).await),
+            Err(error) => return Err(self.to_apply_error(error).await),
         };
         Ok(K3sServerOutcome {
             unverified_servers,
@@ -119,19 +123,21 @@ impl<'b> K3sServerBackend<'_, 'b> {
         self.last_survey.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first call brings the program to the server.
+    /// Returns the server's k3s binary. The first call installs it.
     async fn ensure_binary_installed(&self) -> Result<&K3sBinary, K3sApplyError> {
         self.binary
             .get_or_try_init(|| install_binary(self.host, self.apply.server, self.apply.time_remaining()))
             .await
     }
 
-    /// The same. A server that runs another program then waits for the others of this run: no restart begins if one of them gets none.
-    async fn install_binary_and_await_others(&self, seen: &K3sInstallation) -> Result<&K3sBinary, K3sApplyError> {
+    /// Installs the server's k3s binary. A server that runs a different binary then waits until the other servers of
+    /// this run have theirs, so that no restart begins if one of them gets none.
+    async fn install_binary_and_await_others(&self, observed: &K3sInstallation) -> Result<&K3sBinary, K3sApplyError> {
         let program = self.ensure_binary_installed().await;
-        self.binary_fetch_guard.finish(program.is_err() && seen.is_running());
+        self.binary_fetch_guard
+            .finish(program.is_err() && observed.is_running());
         let program = program?;
-        let is_new = seen.is_running() && seen.binary_path.as_ref() != Some(&program.path);
+        let is_new = observed.is_running() && observed.binary_path.as_ref() != Some(&program.path);
         while is_new && self.binary_fetch_guard.others_are_fetching() && self.apply.time_remaining() > POLL_INTERVAL {
             self.apply.connections.sleep_unless_stopped(POLL_INTERVAL).await?;
         }
@@ -150,7 +156,7 @@ impl<'b> K3sServerBackend<'_, 'b> {
         self.apply.etcd_client(tls.as_ref())
     }
 
-    /// The error has the log of k3s, if k3s is not ready.
+    /// Returns the error with k3s' log if k3s does not become ready, and else an error with the message `otherwise`.
     async fn not_ready_error_or(&self, otherwise: &str) -> K3sApplyError {
         let error = self.apply.wait_until_ready(self.host).await.err();
         error.unwrap_or_else(|| self.apply.not_changed_error(otherwise.to_owned()))
@@ -180,7 +186,7 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
         Ok(survey)
     }
 
-    /// The version of etcd follows that of k3s, which has rules of its own.
+    /// Returns the member list without etcd versions: these follow the version of k3s, which has its own rules.
     fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.member_list.clone();
         list.entries.iter_mut().for_each(|one| one.minor_version = None);
@@ -205,7 +211,8 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
 
 #[async_trait]
 impl RemoveMember for K3sServerBackend<'_, '_> {
-    /// Only the server's own previous member is removed.
+    /// Removes the server's own previous member from the member list, and moves its leftover files aside. No other
+    /// member is ever removed here.
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let script = install::cancel_join_script(&self.apply.server.cluster.name);
         self.host.run_checked(&script).await?;
@@ -228,10 +235,10 @@ impl Fleet for K3sServerBackend<'_, '_> {
         self.apply.close_stale_connections(&names).await;
     }
 
-    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, incoming_servers: &BTreeSet<String>) -> bool {
         tracing::info!(server = self.server_name(), ?refusal, "waiting for other servers");
         let down = self.apply.other_members_down().await;
-        !down.is_empty() && down.iter().all(|one| one.will_stay_down(coming))
+        !down.is_empty() && down.iter().all(|one| one.will_stay_down(incoming_servers))
     }
 }
 
@@ -240,57 +247,57 @@ impl Backend for K3sServerBackend<'_, '_> {
     type ServerObservation = K3sInstallation;
     type Status = ReportedRole;
     type NotReadyReason = ();
-    /// The servers that gave no metrics.
+    /// The servers whose connections were not verified, because they returned no metrics.
     type Verification = Vec<String>;
     type MissingConnections = Vec<String>;
 
     async fn observe(&self) -> Result<K3sInstallation, K3sApplyError> {
-        // The checksum of the program is needed only before it may be replaced.
+        // The checksum of the binary is needed only before it may be replaced.
         let program = self
             .apply
             .expected_binary_and_checksum
             .filter(|_| !self.binary.initialized());
-        let seen =
+        let observed =
             install::observe_installation(self.host, self.apply.server, program.map_or("", |(path, _)| path)).await?;
-        let check = || Box::pin(self.apply.check_clock(self.host, &seen));
+        let check = || Box::pin(self.apply.check_clock(self.host, &observed));
         self.clock_checked.get_or_try_init(check).await?;
-        Ok(seen)
+        Ok(observed)
     }
 
-    fn decision_input(&self, seen: &K3sInstallation) -> ObservedMember {
+    fn decision_input(&self, observed: &K3sInstallation) -> ObservedMember {
         let K3sServerApply {
             server, configuration, ..
         } = self.apply;
         let has_another_agent_token =
-            seen.agent_token.as_ref().map(Secret::expose) != self.apply.agent_token.map(Secret::expose);
+            observed.agent_token.as_ref().map(Secret::expose) != self.apply.agent_token.map(Secret::expose);
         ObservedMember {
             nested_mount_point: None,
-            was_never_installed: seen.was_never_installed(),
-            data: if seen.member_was_removed {
+            was_never_installed: observed.was_never_installed(),
+            data: if observed.member_was_removed {
                 DataDirState::RemovedMemberData
-            } else if seen.runs_without_wal {
+            } else if observed.runs_without_wal {
                 DataDirState::WalDeleted
-            } else if seen.has_data || !server.has_embedded_etcd() {
+            } else if observed.has_data || !server.has_embedded_etcd() {
                 DataDirState::MemberData
             } else {
                 DataDirState::Empty
             },
-            service: if seen.is_running() {
+            service: if observed.is_running() {
                 MemberServiceState::Running
             } else {
                 MemberServiceState::Stopped
             },
             restart_needed: self.binary.get().is_some_and(|program| {
-                seen.needs_restart(server, configuration, &program.path)
-                    || (seen.is_running() && has_another_agent_token)
+                observed.needs_restart(server, configuration, &program.path)
+                    || (observed.is_running() && has_another_agent_token)
             }),
-            certificate_has_expired: !seen.expired_certificates.is_empty(),
+            certificate_has_expired: !observed.expired_certificates.is_empty(),
             ..ObservedMember::needing_restart(server.cluster.id())
         }
     }
 
-    fn owning_object(&self, seen: &K3sInstallation) -> Option<TerraformObjectId> {
-        seen.owning_object.clone()
+    fn owning_object(&self, observed: &K3sInstallation) -> Option<TerraformObjectId> {
+        observed.owning_object.clone()
     }
 
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
@@ -330,12 +337,12 @@ impl Backend for K3sServerBackend<'_, '_> {
         ListedPeerUrls::OnlyDesired
     }
 
-    fn member_id_in_data(&self, seen: &K3sInstallation) -> Option<u64> {
-        seen.member_id_in_data.filter(|_| !seen.is_running())
+    fn member_id_in_data(&self, observed: &K3sInstallation) -> Option<u64> {
+        observed.member_id_in_data.filter(|_| !observed.is_running())
     }
 
-    fn detect_copied_data(&self, seen: &K3sInstallation, survey: Option<&Survey>) -> Option<DataDamage> {
-        survey?.detect_own_data_damage((self.server_name(), seen.is_running()), seen.member_id_in_data)
+    fn detect_copied_data(&self, observed: &K3sInstallation, survey: Option<&Survey>) -> Option<DataDamage> {
+        survey?.detect_own_data_damage((self.server_name(), observed.is_running()), observed.member_id_in_data)
     }
 
     fn persistent_drift_error(&self, _: &K3sInstallation) -> K3sApplyError {
@@ -347,7 +354,7 @@ impl Backend for K3sServerBackend<'_, '_> {
 
     async fn install_and_start(
         &self,
-        seen: &K3sInstallation,
+        observed: &K3sInstallation,
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<K3sInstallation, K3sApplyError> {
@@ -363,13 +370,13 @@ impl Backend for K3sServerBackend<'_, '_> {
                 (Some(token), StartPermit::Join(url))
             }
             // A new machine has the old data volume.
-            (StartMode::ResumeWithData, _) if seen.was_never_installed() => {
+            (StartMode::ResumeWithData, _) if observed.was_never_installed() => {
                 (self.apply.token.cloned(), StartPermit::None)
             }
             _ => (None, StartPermit::None),
         };
         self.apply
-            .install_and_start(self.host, seen, &program.path, token.as_ref(), &permit)
+            .install_and_start(self.host, observed, &program.path, token.as_ref(), &permit)
             .await?;
         self.observe().await
     }
@@ -378,7 +385,7 @@ impl Backend for K3sServerBackend<'_, '_> {
         self.apply.move_data_aside(self.host).await
     }
 
-    /// k3s promotes learners too, every 15 seconds.
+    /// Promotes a learner to a voter. k3s promotes learners too, every 15 seconds.
     async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
         self.apply
@@ -388,7 +395,8 @@ impl Backend for K3sServerBackend<'_, '_> {
             .await
     }
 
-    /// A k3s that is ready has caught up.
+    /// Returns the role of the server's member in a survey. There is no check that it has caught up, since a k3s that
+    /// is ready has.
     async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
         let survey = self.survey(Some(self.server_name())).await?;
         match survey.and_then(|survey| survey.member_list.own_entry().cloned()) {
@@ -407,7 +415,7 @@ impl Backend for K3sServerBackend<'_, '_> {
         *status
     }
 
-    /// A survey does not count the answer of a copy.
+    /// Always returns `None`: the status comes from a survey, which ignores the response of a member with copied data.
     async fn detect_wrong_identity(&self, _: &ReportedRole) -> Option<DataDamage> {
         None
     }
@@ -435,7 +443,7 @@ impl Backend for K3sServerBackend<'_, '_> {
             .await
     }
 
-    /// Of the members that answered together with this one.
+    /// Checks the connections between the members that were healthy in the last survey.
     async fn check_peer_connections(
         &self,
         _: Option<&BTreeSet<String>>,

@@ -20,7 +20,8 @@ pub(super) fn download_base_url(version: &str) -> String {
     format!("{RELEASES_BASE_URL}/{}", with_v_prefix(version).replace('+', "%2B"))
 }
 
-/// Where a release is on every server. A plan knows neither the processor nor the checksum, so the folder is named after the version.
+/// Returns the path of a release's binary on every server. A plan knows neither the processor nor the checksum, so the
+/// directory is named after the version.
 pub(super) fn install_path(version: &str) -> String {
     binary_path_for_checksum(&format!("{:x}", Sha256::digest(with_v_prefix(version))))
 }

@@ -1,4 +1,5 @@
-//! The steps of leaving that only a k3s server has. [`crate::fleet::members::member_removal`] has the others.
+//! The steps of a member removal that are specific to a k3s server. [`crate::fleet::members::member_removal`] has the
+//! shared ones.
 
 use async_trait::async_trait;
 
@@ -26,9 +27,9 @@ pub(crate) struct K3sServerRemoval<'a> {
     pub connections: &'a Connections,
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
-    /// None if k3s has no etcd of its own.
+    /// The address translation for the members of the embedded etcd. `None` with an external datastore.
     pub translation: Option<&'a AddressTranslation>,
-    /// The same cluster, as the etcd client sees it.
+    /// The k3s cluster as an etcd cluster's model, for the etcd client.
     pub as_etcd_cluster: &'a ClusterModel,
 }
 
@@ -50,7 +51,7 @@ impl RemovalSteps for K3sServerRemoval<'_> {
         }
     }
 
-    /// With a certificate that any server lends.
+    /// Returns an etcd client with a certificate borrowed from any server.
     async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
         let all = self.translation?;
         let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await?;
@@ -61,22 +62,24 @@ impl RemovalSteps for K3sServerRemoval<'_> {
     }
 
     async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
-        let seen = observe::observe(host, &self.server.cluster).await?;
-        // Without data of its own, one counts once it is ready.
-        let ready = self.translation.is_some() || seen.contents.has_bootstrapped_marker;
-        let has_data = seen.contents.data != DatastoreState::Empty || seen.contents.unmounted_mount_point.is_some();
-        let holds = (seen.contents.is_running && ready) || (has_data && !seen.is_stopped_with_data);
+        let observed = observe::observe(host, &self.server.cluster).await?;
+        // With an external datastore, a server counts once it has been ready.
+        let ready = self.translation.is_some() || observed.contents.has_bootstrapped_marker;
+        let has_data =
+            observed.contents.data != DatastoreState::Empty || observed.contents.unmounted_mount_point.is_some();
+        let holds = (observed.contents.is_running && ready) || (has_data && !observed.is_stopped_with_data);
         Ok(OtherServerUsage {
-            has_owned_member: holds && !seen.was_left_running_by_delete,
-            has_stopped_member: seen.is_stopped_with_data,
+            has_owned_member: holds && !observed.was_left_running_by_delete,
+            has_stopped_member: observed.is_stopped_with_data,
         })
     }
 
-    /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
+    /// Refuses the removal if the data disk is not mounted, or if a disk is mounted inside data that must be renamed.
+    /// Other mounts below k3s' directories are fine: its pods have volumes there while it runs.
     async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         // The member of a broken server has to leave all the same.
-        let seen = observe::observe(host, &self.server.cluster).await.ok();
-        if let Some(point) = seen.and_then(|seen| seen.contents.unmounted_mount_point) {
+        let observed = observe::observe(host, &self.server.cluster).await.ok();
+        if let Some(point) = observed.and_then(|observed| observed.contents.unmounted_mount_point) {
             return Err(RemovalStepError::DataDiskUnmounted(point));
         }
         let script = Script::new("looking for mounts in the data")
@@ -121,7 +124,8 @@ impl RemovalSteps for K3sServerRemoval<'_> {
         let script = match how {
             LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
             LeaveDecision::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
-            // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was never founded.
+            // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was
+            // never bootstrapped.
             LeaveDecision::RemoveAndStop => script
                 .set("id", self.server.cluster.id())
                 .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")

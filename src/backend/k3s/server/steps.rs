@@ -1,4 +1,4 @@
-//! The single steps of bringing a k3s server up.
+//! The individual steps of a k3s server's create or update.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, ServiceState};
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<'a> K3sServerApply<'a> {
-    /// The client for the cluster's etcd, with this certificate.
+    /// Returns a client for the cluster's etcd with this certificate. `None` without a certificate, or with an external
+    /// datastore.
     pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(
             self.connections,
@@ -31,7 +32,7 @@ impl<'a> K3sServerApply<'a> {
         Some(etcd_client.with_address_translation(self.translation?))
     }
 
-    /// Takes the right to found from a server. Returns whether it was still there.
+    /// Takes the bootstrap permit away from another server. Returns whether that server still had it.
     pub(super) async fn take_bootstrap_permit(&self, other: &str) -> Result<bool, K3sApplyError> {
         let host = self.connect_to_server(other).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
@@ -41,11 +42,11 @@ impl<'a> K3sServerApply<'a> {
         Ok(host.run_checked(&script).await?.value("taken").is_some())
     }
 
-    /// Brings files into place, and starts it.
+    /// Writes k3s' files and permit on the server, and starts or restarts k3s.
     pub(super) async fn install_and_start(
         &self,
         host: &Host,
-        seen: &K3sInstallation,
+        observed: &K3sInstallation,
         binary: &str,
         token: Option<&Secret>,
         permit: &StartPermit,
@@ -57,13 +58,21 @@ impl<'a> K3sServerApply<'a> {
             server_token: token,
             agent_token: self.agent_token,
         };
-        let script =
-            install::install_and_start_script(self.server, self.configuration, seen, binary, tokens, permit, object);
+        let script = install::install_and_start_script(
+            self.server,
+            self.configuration,
+            observed,
+            binary,
+            tokens,
+            permit,
+            object,
+        );
         host.run_checked(&script).await?;
         Ok(())
     }
 
-    /// For a k3s that can't be ready before other servers run. If it refuses its options, it ends at once, and again 5 s later.
+    /// Clears the pending restart of a k3s that can't become ready before other servers run, after checking that it
+    /// keeps running. If k3s rejects its options, it exits at once, and again 5 s later.
     pub(super) async fn record_start(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("noting that k3s was started")
             .set("etc", cluster_config_dir(&self.server.cluster.name))
@@ -76,10 +85,10 @@ impl<'a> K3sServerApply<'a> {
         }
     }
 
-    /// Waits until k3s says that it is ready.
+    /// Waits until k3s reports that it is ready, and then writes the marker that the cluster was bootstrapped.
     pub(super) async fn wait_until_ready(&self, host: &Host) -> Result<(), K3sApplyError> {
         let etc = cluster_config_dir(&self.server.cluster.name);
-        // This mark records that the cluster was founded, even if the data is lost later.
+        // This marker records that the cluster was bootstrapped, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
@@ -156,7 +165,8 @@ impl<'a> K3sServerApply<'a> {
         etcd_client::close_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
     }
 
-    /// The error for the servers whose private address is on no interface that is up and has a carrier, if there are any.
+    /// Returns an error that names the servers whose private address is on no interface that is up and has a carrier.
+    /// `None` if there is no such server.
     pub(super) async fn private_network_down_error(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
         let asked = run_on_each_server(
@@ -174,12 +184,15 @@ impl<'a> K3sServerApply<'a> {
                 Ok(host.run_checked(&script).await?.value("unplugged").is_some())
             },
         );
-        let unplugged = asked.await.into_iter().filter(|(_, told)| matches!(told, Ok(true)));
+        let unplugged = asked
+            .await
+            .into_iter()
+            .filter(|(_, reported)| matches!(reported, Ok(true)));
         let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
         (!servers.is_empty()).then_some(K3sApplyError::PrivateNetworkDown(servers))
     }
 
-    /// Keeps the data of a server aside that was taken out of the cluster.
+    /// Stops k3s on a server whose member was removed from the cluster, and moves its data aside.
     pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
@@ -189,14 +202,14 @@ impl<'a> K3sServerApply<'a> {
             )
             .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("service_do stop k3s.service 2>/dev/null || true")
-            // It joins by a permit that it is given when it is to.
+            // The server gets a new permit when it is to join.
             .line("remove_files \"$etc/founding-permit\" \"$etc/joining-permit\"")
             .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; sync_names \"$aside\"; fi");
         host.run_checked(&script).await?;
         Ok(())
     }
 
-    /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
+    /// Moves aside the leftovers on a server that lost its data, such as the old member's name.
     pub(super) async fn move_leftovers_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))

@@ -10,18 +10,18 @@ use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
 attributes! {
-    /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
+    /// The attributes that all actions share. The schema of `cluster` has no private keys, so Terraform drops them.
     pub(in crate::blocks::action) struct CommonArguments as COMMON {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested([inputs_for_client_blocks(), leader_choice_inputs()].concat())],
-        // Only some actions have it, and each describes it.
+        // Only some actions have `servers`, and each of them gives it its own description.
         servers: Vec<String>,
         /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.
         timeout: String [check(timeouts::check_timeout)],
     }
 }
 
-/// The attributes of an action, with its own ones.
+/// All attributes of an action: `cluster`, the action's `own` attributes, and `timeout`.
 pub(in crate::blocks::action) fn with_common_attributes(own: Vec<Attribute>) -> Vec<Attribute> {
     [
         vec![COMMON.cluster().attribute()],
@@ -31,7 +31,8 @@ pub(in crate::blocks::action) fn with_common_attributes(own: Vec<Attribute>) -> 
     .concat()
 }
 
-/// Checks what is known of a configuration.
+/// Validates the known values of an action's common attributes: the cluster's topology, and that `servers` names only
+/// servers of the cluster.
 pub(in crate::blocks::action) fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let cluster = without_mocked_ports(config.get(COMMON.cluster()));

@@ -24,10 +24,11 @@ use crate::plugin::diagnostics::Diagnostic;
 
 use super::Invocation;
 
-/// How long the new leader may take to show.
+/// How long the new leader may take to report itself as the leader after a transfer.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The members of the cluster, as the backend of [`crate::core::reconcile::maintenance`]. Each action adds its own operations.
+/// The members of the cluster, as the backend of [`crate::core::reconcile::maintenance`]. Each action adds its own
+/// operations.
 pub(in crate::blocks::action) struct MaintenanceBackend<'a> {
     pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,
@@ -63,14 +64,17 @@ impl EtcdAdmin for MaintenanceBackend<'_> {
 }
 
 impl MaintenanceBackend<'_> {
-    /// Hands the leadership to this member, and waits until it has it.
+    /// Transfers the leadership to the member `id`, and waits until that member reports itself as the leader.
     pub(in crate::blocks::action) async fn transfer_leadership(
         &self,
-        seen: &Survey,
+        observed: &Survey,
         id: u64,
     ) -> Result<(), Diagnostic> {
         let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
-        let (from, name) = (server_name_or_id(seen, seen.leader_id), server_name_or_id(seen, id));
+        let (from, name) = (
+            server_name_or_id(observed, observed.leader_id),
+            server_name_or_id(observed, id),
+        );
         let failed = |why: String| {
             invocation.cluster_error(
                 "did not get a new leader",
@@ -111,7 +115,8 @@ impl MaintenanceBackend<'_> {
     }
 }
 
-/// The member list as decisions need it.
+/// Converts a survey's member list into the form that the maintenance decisions take: each member with its version and
+/// raft progress, if it is healthy.
 pub(in crate::blocks::action) fn surveyed_members(survey: &Survey) -> Vec<SurveyedMember> {
     let says = |status: &Status| {
         Some(VersionAndProgress {
@@ -129,7 +134,7 @@ pub(in crate::blocks::action) fn surveyed_members(survey: &Survey) -> Vec<Survey
     survey.members.iter().map(one).collect()
 }
 
-/// The name of a member's server; its ID where it is on none.
+/// The name of the server that runs the member `id`, or the ID in hexadecimal if no server of the cluster runs it.
 pub(in crate::blocks::action) fn server_name_or_id(survey: &Survey, id: u64) -> String {
     survey
         .servers_by_member_id

@@ -17,7 +17,8 @@ use crate::host::Host;
 use crate::plugin::diagnostics::Diagnostic;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// One look at a machine that may be down. A connection from before the reboot takes some of it to fail.
+/// How long one probe of a rebooting machine may take. Part of this time passes while a connection from before the
+/// reboot fails.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Rebooter<'a> {
@@ -26,7 +27,7 @@ pub(super) struct Rebooter<'a> {
 }
 
 impl Rebooter<'_> {
-    /// Looks at all machines, so that a refusal comes before the first reboot.
+    /// Checks that the machine of each of `servers` may be rebooted, so that a refusal comes before the first reboot.
     pub(super) async fn check_all_may_reboot(&self, servers: &BTreeSet<String>) -> Result<(), Diagnostic> {
         let all: BTreeSet<String> = self.invocation.cluster.servers.keys().cloned().collect();
         try_join_all(servers.iter().map(|name| self.check_may_reboot(name, &all)))
@@ -34,10 +35,10 @@ impl Rebooter<'_> {
             .map(drop)
     }
 
-    /// Reboots the machine, and waits for another boot ID.
-    pub(super) async fn reboot(&self, name: &str, answering: &BTreeSet<String>) -> Result<(), Diagnostic> {
+    /// Reboots the machine of the server `name`, and waits until it reports a new boot ID.
+    pub(super) async fn reboot(&self, name: &str, responding: &BTreeSet<String>) -> Result<(), Diagnostic> {
         let invocation = self.invocation;
-        let (host, before) = self.check_may_reboot(name, answering).await?;
+        let (host, before) = self.check_may_reboot(name, responding).await?;
         let asked = reboot(&host, &invocation.cluster).await;
         asked.map_err(|error| {
             self.reboot_failed_error(
@@ -72,7 +73,7 @@ impl Rebooter<'_> {
     async fn check_may_reboot(
         &self,
         name: &str,
-        answering: &BTreeSet<String>,
+        responding: &BTreeSet<String>,
     ) -> Result<(Host, MachineRebootInfo), Diagnostic> {
         let refused = |refusal: RebootRefusal| {
             let detail = format!("Server {name} was not rebooted: {refusal}.");
@@ -81,7 +82,7 @@ impl Rebooter<'_> {
                 .with_default_code(Some((&refusal).into()))
         };
         let others = self.invocation.topology.servers().values();
-        let others = others.filter(|other| other.name.as_str() != name && answering.contains(other.name.as_str()));
+        let others = others.filter(|other| other.name.as_str() != name && responding.contains(other.name.as_str()));
         let others: Vec<(&str, bool)> = others
             .map(|other| (other.network.as_str(), other.outbound_only))
             .collect();
@@ -97,10 +98,13 @@ impl Rebooter<'_> {
         Ok((host, machine))
     }
 
-    async fn observe_machine(&self, name: &str, patient: bool) -> Result<(Host, MachineRebootInfo), String> {
+    async fn observe_machine(&self, name: &str, wait_for_boot: bool) -> Result<(Host, MachineRebootInfo), String> {
         let invocation = self.invocation;
         let server = invocation.cluster.server(name).map_err(|error| error.to_string())?;
-        let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, patient).await;
+        let host = invocation
+            .connections
+            .connect(server, QUERY_TIMEOUT * 3, wait_for_boot)
+            .await;
         let host = host.map_err(|error| error.to_string())?;
         let machine = observe_before_reboot(&host, &invocation.cluster)
             .await

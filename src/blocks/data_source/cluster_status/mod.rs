@@ -1,4 +1,4 @@
-//! `etcd_cluster_status`: how a cluster is, member by member and pair by pair. It looks, and changes nothing.
+//! `etcd_cluster_status`: the health of a cluster, for each member and each pair of members. It changes nothing.
 
 mod report;
 mod rounding;
@@ -25,7 +25,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use schema::STATUS;
 
-/// How long one server may take to answer.
+/// How long one server may take to respond, if `timeout` is not set.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct ClusterStatus {
@@ -33,7 +33,6 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -61,9 +60,9 @@ impl DataSource for ClusterStatus {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_of_cluster_argument(&config, STATUS.cluster(), &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
-        let within = timeouts::parse_or_default(&config, STATUS.timeout(), DEFAULT_TIMEOUT);
-        let (topology, cluster, within) = match (topology, cluster, within) {
-            (Some(topology), Ok(cluster), Ok(within)) => (topology, cluster, within),
+        let timeout = timeouts::parse_or_default(&config, STATUS.timeout(), DEFAULT_TIMEOUT);
+        let (topology, cluster, timeout) = match (topology, cluster, timeout) {
+            (Some(topology), Ok(cluster), Ok(timeout)) => (topology, cluster, timeout),
             (_, Err(error), _) => {
                 diagnostics
                     .push(Diagnostic::error("The cluster can't be read", error.to_string()).at(STATUS.cluster()));
@@ -80,16 +79,16 @@ impl DataSource for ClusterStatus {
             async move {
                 (
                     name.clone(),
-                    look::observe_status(&self.connections, cluster, topology, name, within).await,
+                    look::observe_status(&self.connections, cluster, topology, name, timeout).await,
                 )
             }
         });
-        let mut looks = join_all(looked).await.into_iter().collect();
-        look::record_data_divergence(&cluster.name, &mut looks).await;
+        let mut probes = join_all(looked).await.into_iter().collect();
+        look::record_data_divergence(&cluster.name, &mut probes).await;
         let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());
-        let mut state = report::build_state(config, &topology, &looks, &measured);
+        let mut state = report::build_state(config, &topology, &probes, &measured);
         state.set(STATUS.peer_flows(), flows);
         DataSourceResponse { state, diagnostics }
     }

@@ -1,4 +1,4 @@
-//! From what was seen to the attributes of `etcd_cluster_status`.
+//! Computes the attributes of `etcd_cluster_status` from the observations of its servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,57 +28,62 @@ use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// The names of a certificate's file, its attribute, and what it is for in a sentence.
+/// For each certificate of a member: its file name, its attribute in `certificate_expiry`, and its purpose as messages
+/// name it.
 const CERTIFICATE_FILES: [(&str, Field<String>, &str); 3] = [
     ("peer", CERTIFICATES.peer(), "incoming peer connections"),
     ("peer-client", CERTIFICATES.peer_client(), "outgoing peer connections"),
     ("server", CERTIFICATES.client(), "clients"),
 ];
 
-/// All looks with what they are looked at with.
+/// The observations of all servers, with the topology and the other data that are needed to interpret them.
 struct ObservedCluster<'a> {
     topology: &'a Topology,
-    /// The round trips that the preflights measured, in ms, by who dials whom.
+    /// The round trips that the preflight checks measured, in ms, by the names of the dialing and the dialed server.
     preflight_round_trips_ms: &'a BTreeMap<(String, String), f64>,
-    /// Whether to show what changes as the cluster is used.
+    /// Whether to show values that change as the cluster is used, such as raft indexes and database sizes.
     shows_counters: bool,
     observations: &'a BTreeMap<ServerName, StatusObservation>,
     /// The names of the servers by the IDs of their members.
     server_names_by_id: BTreeMap<u64, String>,
-    /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
+    /// The member list that most voters report. If they report none, a list that a quorum confirms, or else that of any
+    /// member.
     member_list: Option<&'a [Member]>,
-    /// The status of a voter that names the leader of most voters.
+    /// The status of one voter that follows the same leader as most voters do.
     majority_status: Option<&'a Status>,
     now: OffsetDateTime,
 }
 
-/// The data source's state: the configuration with everything computed. `measured` has the round trips of the preflights, in ms, by who dials whom.
+/// Returns the data source's state: its configuration with all computed attributes set from the observations.
+/// `measured` has the round trips of the preflight checks in ms, by dialing and dialed server.
 pub(super) fn build_state(
     mut state: Value,
     topology: &Topology,
-    looks: &BTreeMap<ServerName, StatusObservation>,
+    probes: &BTreeMap<ServerName, StatusObservation>,
     measured: &BTreeMap<(String, String), f64>,
 ) -> Value {
-    let mut seen = ObservedCluster::new(topology, looks, measured, clock::now());
-    seen.shows_counters = state.known(STATUS.counters()) == Some(true);
-    let pairs = seen.observed_pairs();
-    let judged: BTreeMap<String, health::ObservedMemberHealth> = looks
+    let mut observed = ObservedCluster::new(topology, probes, measured, clock::now());
+    observed.shows_counters = state.known(STATUS.counters()) == Some(true);
+    let pairs = observed.observed_pairs();
+    let member_health: BTreeMap<String, health::ObservedMemberHealth> = probes
         .iter()
-        .map(|(name, look)| (name.to_string(), seen.member_health(name, look)))
+        .map(|(name, probe)| (name.to_string(), observed.member_health(name, probe)))
         .collect();
-    let mut health = evaluate_health(&judged, &pairs, &seen.members_without_server());
-    let differs = looks.values().find_map(|look| look.data_divergence.clone());
+    let mut health = evaluate_health(&member_health, &pairs, &observed.members_without_server());
+    let differs = probes.values().find_map(|probe| probe.data_divergence.clone());
     health.problems.extend(differs.map(health::HealthProblem::DataDiffers));
-    let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader_id));
-    let leader = seen
+    let followed = probes
+        .values()
+        .filter_map(|probe| Some(probe.status.as_ref()?.leader_id));
+    let leader = observed
         .majority_status
         .map(|status| status.leader_id)
         .into_iter()
         .chain(followed)
-        .find_map(|id| seen.server_names_by_id.get(&id));
+        .find_map(|id| observed.server_names_by_id.get(&id));
     let leader = leader.filter(|_| health.has_quorum() == Some(true));
-    let statuses = looks.values().filter_map(|look| look.status.as_ref());
-    let cluster_id = seen
+    let statuses = probes.values().filter_map(|probe| probe.status.as_ref());
+    let cluster_id = observed
         .majority_status
         .into_iter()
         .chain(statuses)
@@ -87,7 +92,7 @@ pub(super) fn build_state(
     let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
     state.set(STATUS.id(), topology.cluster_name().as_str());
     // If no server was reached, nothing is known.
-    let asked = looks.values().any(|look| look.server_error.is_none());
+    let asked = probes.values().any(|probe| probe.server_error.is_none());
     let known = |value: Value| if asked { value } else { Value::Null };
     let healthy = health.has_quorum().map(|has_quorum| has_quorum && problems.is_empty());
     state.set(STATUS.healthy(), known(healthy.into()));
@@ -114,19 +119,19 @@ pub(super) fn build_state(
         STATUS.clock_difference_ms(),
         known(rounding::round_clock_offset(health.clock_difference_ms).into()),
     );
-    let members = looks.iter().map(|(name, look)| {
-        // Strangers knock at every port. They matter if a peer may be among them.
-        let lonely = pairs
+    let members = probes.iter().map(|(name, probe)| {
+        // Scanners connect to every port. Rejected connections matter only if one may come from a peer.
+        let has_disconnected_peer = pairs
             .iter()
             .any(|pair| pair.to == name.as_str() && pair.is_connected != Some(true));
-        let member = seen.member_status(look, &judged[name.as_str()], lonely);
+        let member = observed.member_status(probe, &member_health[name.as_str()], has_disconnected_peer);
         (name.to_string(), member)
     });
     state.set(STATUS.members(), Value::Map(members.collect()));
-    let each: Vec<Value> = pairs.iter().map(|pair| seen.pair_status(pair)).collect();
+    let each: Vec<Value> = pairs.iter().map(|pair| observed.pair_status(pair)).collect();
     state.set(STATUS.links(), each);
     state.set(STATUS.relays(), links::links_attribute_value(topology));
-    let diagram = seen.diagram(&judged, &pairs);
+    let diagram = observed.diagram(&member_health, &pairs);
     state.set(STATUS.diagram_mermaid(), diagram.to_mermaid());
     state.set(STATUS.diagram_svg(), diagram.to_svg());
     state
@@ -139,13 +144,13 @@ impl<'a> ObservedCluster<'a> {
         preflight_round_trips_ms: &'a BTreeMap<(String, String), f64>,
         now: OffsetDateTime,
     ) -> Self {
-        let confirmed = observations.values().filter(|look| look.quorum_confirmed_read);
+        let confirmed = observations.values().filter(|probe| probe.quorum_confirmed_read);
         let agreed = majority_observation(topology, observations);
         let member_list = agreed
             .into_iter()
             .chain(confirmed)
             .chain(observations.values())
-            .find_map(|look| look.member_list.as_deref());
+            .find_map(|probe| probe.member_list.as_deref());
         Self {
             topology,
             preflight_round_trips_ms,
@@ -153,7 +158,7 @@ impl<'a> ObservedCluster<'a> {
             observations,
             server_names_by_id: servers_by_member_id(topology, member_list.unwrap_or_default()),
             member_list,
-            majority_status: agreed.and_then(|look| look.status.as_ref()),
+            majority_status: agreed.and_then(|probe| probe.status.as_ref()),
             now,
         }
     }
@@ -165,7 +170,7 @@ impl<'a> ObservedCluster<'a> {
             .map(|(id, _)| *id)
     }
 
-    /// The members that are on none of the servers, and their alarms.
+    /// The listed members that run on none of the cluster's servers, and the alarms that belong to no server's member.
     fn members_without_server(&self) -> MembersWithoutServer {
         let listed: BTreeMap<u64, String> = self
             .member_list
@@ -181,7 +186,7 @@ impl<'a> ObservedCluster<'a> {
         let alarms: BTreeSet<&(u64, Alarm)> = self
             .observations
             .values()
-            .flat_map(|look| &look.alarms)
+            .flat_map(|probe| &probe.alarms)
             .filter(|(id, _)| !self.server_names_by_id.contains_key(id))
             .collect();
         let whose = |id: &u64| match listed.get(id) {
@@ -198,7 +203,7 @@ impl<'a> ObservedCluster<'a> {
         }
     }
 
-    fn member_health(&self, name: &ServerName, look: &StatusObservation) -> health::ObservedMemberHealth {
+    fn member_health(&self, name: &ServerName, probe: &StatusObservation) -> health::ObservedMemberHealth {
         let server = self.topology.servers().get(name);
         let member_id = self.member_id(name);
         let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == member_id) {
@@ -206,30 +211,31 @@ impl<'a> ObservedCluster<'a> {
             Some(_) => MemberRole::Voter,
             None => MemberRole::NotListed,
         };
-        let active = look.server.service_is_active();
-        let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
+        let active = probe.server.service_is_active();
+        let no_leader = probe.status.as_ref().filter(|status| !status.has_leader());
         let no_quorum = || {
-            look.quorum_read_error
+            probe
+                .quorum_read_error
                 .as_ref()
                 .map(|why| format!("a linearizable read through it failed: {why}"))
         };
-        let status = look.status.as_ref();
-        // It takes part as another one, so it is not counted as this one.
+        let status = probe.status.as_ref();
+        // A member with copied data takes part under another member's ID, so it does not count as this server's member.
         let copied =
             status.and_then(|status| detect_copied_data(name.as_str(), status.member_id, &self.server_names_by_id));
         let unhealthy_reason = copied.map(|damage| damage.to_string());
         let unhealthy_reason = unhealthy_reason
-            .or_else(|| look.status_error.clone())
+            .or_else(|| probe.status_error.clone())
             .or_else(no_quorum);
         let unhealthy_reason = unhealthy_reason.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
         let apart = member_id.is_some()
             && self
                 .majority_status
-                .is_some_and(|agreed| look.has_separate_quorum_from(agreed.leader_id));
+                .is_some_and(|agreed| probe.has_separate_quorum_from(agreed.leader_id));
         let unhealthy_reason =
             unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = CERTIFICATE_FILES.iter().filter_map(|(file, _, purpose)| {
-            let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
+            let end = parse(probe.server.certificates.get(*file)?).ok()?.not_after;
             Some((
                 (*purpose).to_owned(),
                 (end - self.now).whole_days() - i64::from(end < self.now),
@@ -238,37 +244,37 @@ impl<'a> ObservedCluster<'a> {
         health::ObservedMemberHealth {
             network: server.map(|server| server.network.to_string()).unwrap_or_default(),
             outbound_only: server.is_some_and(|server| server.outbound_only),
-            unreachable_reason: look.server_error.clone(),
-            inactive_service_state: Some(look.server.service_state.clone())
-                .filter(|_| look.server_error.is_none() && !active),
+            unreachable_reason: probe.server_error.clone(),
+            inactive_service_state: Some(probe.server.service_state.clone())
+                .filter(|_| probe.server_error.is_none() && !active),
             log_command: manual_commands::show_log(&unit_name(self.topology.cluster_name())),
             stop_command: Distribution::Etcd.stop_member_command(self.topology.cluster_name().as_str()),
             unhealthy_reason,
-            writes_are_stalled: look.writes_hang_while_reads_work,
+            writes_are_stalled: probe.writes_hang_while_reads_work,
             member_id,
             role: self.member_list.map(listed),
-            leader_id: look.status.as_ref().map(|status| status.leader_id),
-            ports_in_use: look.server.ports_in_use.clone(),
-            election_timeout_ms: look.server.election_timeout_ms,
-            fsyncs: look.fsync_stats,
+            leader_id: probe.status.as_ref().map(|status| status.leader_id),
+            ports_in_use: probe.server.ports_in_use.clone(),
+            election_timeout_ms: probe.server.election_timeout_ms,
+            fsyncs: probe.fsync_stats,
             alarms: self.member_alarms(member_id),
-            db_size_and_quota: look
+            db_size_and_quota: probe
                 .metrics
                 .as_ref()
                 .and_then(|metrics| metrics.db_size.zip(metrics.quota_bytes)),
-            clock_offset_ms: look.server.clock_offset.map(|clock| (clock.ms, clock.uncertainty_ms)),
+            clock_offset_ms: probe.server.clock_offset.map(|clock| (clock.ms, clock.uncertainty_ms)),
             days_to_certificate_expiry: certificates.collect(),
-            scheduled_snapshot_error: look
+            scheduled_snapshot_error: probe
                 .server
                 .scheduled_snapshots
                 .as_ref()
-                .and_then(|look| look.error.clone()),
+                .and_then(|probe| probe.error.clone()),
         }
     }
 
-    /// A member's alarms, as any member tells them.
+    /// The alarms of the member `id`, as any member reports them.
     fn member_alarms(&self, id: Option<u64>) -> BTreeSet<String> {
-        let all = self.observations.values().flat_map(|look| &look.alarms);
+        let all = self.observations.values().flat_map(|probe| &probe.alarms);
         all.filter(|(member, _)| Some(*member) == id)
             .map(|(_, alarm)| alarm.to_string())
             .collect()
@@ -295,7 +301,7 @@ impl<'a> ObservedCluster<'a> {
             let place = self.dialed_address(from, to, peer.peer_port)?;
             Some(here?.server.peers_with_live_streams.contains(&place))
         };
-        let is_connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
+        let is_connected = here.and_then(|probe| probe.metrics.as_ref()).map(|metrics| {
             let id = self.member_id(to);
             let active = metrics.active_peer_ids().into_iter().any(|active| Some(active) == id);
             active || heard() == Some(true)
@@ -309,13 +315,13 @@ impl<'a> ObservedCluster<'a> {
         let there = self.observations.get(to);
         let rejected = there
             .into_iter()
-            .flat_map(|look| &look.server.rejected_connections)
+            .flat_map(|probe| &probe.server.rejected_connections)
             .find(|rejected| known.contains(&rejected.address));
         ObservedPair {
             from: from.to_string(),
             to: to.to_string(),
-            hosts_file_address: here.and_then(|look| {
-                let (server, to) = (&look.server, to.as_str());
+            hosts_file_address: here.and_then(|probe| {
+                let (server, to) = (&probe.server, to.as_str());
                 server
                     .peer_dns_names
                     .get(to)
@@ -326,8 +332,8 @@ impl<'a> ObservedCluster<'a> {
             port: peer.peer_port,
             is_connected,
             dial_error: here
-                .and_then(|look| look.peer_dial_results.get(to.as_str()))
-                .filter(|dialled| !matches!(dialled, DialResult::Open(_)))
+                .and_then(|probe| probe.peer_dial_results.get(to.as_str()))
+                .filter(|dialed| !matches!(dialed, DialResult::Open(_)))
                 .map(ToString::to_string),
             rejected_connections: rejected
                 .map(|RejectedConnections { count, address, error }| (*count, address.clone(), error.clone())),
@@ -338,7 +344,7 @@ impl<'a> ObservedCluster<'a> {
         }
     }
 
-    /// Where one dials another: address and port, as the kernel has them.
+    /// The address and port at which the server `from` dials the server `to`, formatted as in the kernel's socket list.
     fn dialed_address(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<String> {
         let address: IpAddr = self
             .observations
@@ -351,18 +357,18 @@ impl<'a> ObservedCluster<'a> {
         Some(SocketAddr::new(address, port).to_string())
     }
 
-    /// The address by which the connections of `from` come to `to`.
+    /// The source address of the connections from the server `from`, as the server `to` sees it.
     fn source_address(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
         let servers = self.topology.servers();
         let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
         let (here, there) = (&self.observations.get(from)?.server, &self.observations.get(to)?.server);
-        let dialled: IpAddr = here.peer_addresses.get(to.as_str())?.parse().ok()?;
-        let dialled = SocketAddr::new(dialled.to_canonical(), peer.peer_port);
+        let dialed: IpAddr = here.peer_addresses.get(to.as_str())?.parse().ok()?;
+        let dialed = SocketAddr::new(dialed.to_canonical(), peer.peer_port);
         let outgoing: Vec<_> = here
             .outgoing_connections
             .iter()
             .copied()
-            .filter(|one| one.remote == dialled)
+            .filter(|one| one.remote == dialed)
             .collect();
         let others = servers.iter().filter(|(name, _)| *name != from && *name != to);
         let others: BTreeSet<IpAddr> = others
@@ -372,30 +378,36 @@ impl<'a> ObservedCluster<'a> {
         sockets::observed_source_address(&outgoing, &there.incoming_connections, configured, &others)
     }
 
-    /// `lonely`: a peer is not connected to it.
-    fn member_status(&self, look: &StatusObservation, judged: &health::ObservedMemberHealth, lonely: bool) -> Value {
-        let (status, metrics) = (look.status.as_ref(), look.metrics.as_ref());
+    /// One element of the attribute `members`. Rejected connections are shown only with `counters`, or if a peer is not
+    /// connected to this member.
+    fn member_status(
+        &self,
+        probe: &StatusObservation,
+        member_health: &health::ObservedMemberHealth,
+        has_disconnected_peer: bool,
+    ) -> Value {
+        let (status, metrics) = (probe.status.as_ref(), probe.metrics.as_ref());
         let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(i64_or_null));
         let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.shows_counters { number(of) } else { Value::Null };
-        let problem = judged.unreachable_reason.clone().or_else(|| {
-            let stopped = judged
+        let problem = member_health.unreachable_reason.clone().or_else(|| {
+            let stopped = member_health
                 .inactive_service_state
                 .as_ref()
                 .map(|state| format!("its service is {state}"));
-            stopped.or_else(|| judged.unhealthy_reason.clone())
+            stopped.or_else(|| member_health.unhealthy_reason.clone())
         });
-        // A member that could not be asked may be well.
-        let healthy = look
+        // A member that could not be queried may be healthy.
+        let healthy = probe
             .server_error
             .is_none()
             .then_some(problem.is_none() && status.is_some());
-        let alarms: Vec<Value> = judged.alarms.iter().map(|alarm| alarm.as_str().into()).collect();
-        let clock = look.server.clock_offset;
-        let rejected = look
+        let alarms: Vec<Value> = member_health.alarms.iter().map(|alarm| alarm.as_str().into()).collect();
+        let clock = probe.server.clock_offset;
+        let rejected = probe
             .server
             .rejected_connections
             .iter()
-            .filter(|_| self.shows_counters || lonely);
+            .filter(|_| self.shows_counters || has_disconnected_peer);
         let rejected = rejected.map(|rejected| {
             object!(REJECTED {
                 address: rejected.address.as_str(),
@@ -404,8 +416,8 @@ impl<'a> ObservedCluster<'a> {
             })
         });
         object!(MEMBER_STATUS {
-            reachable: look.server_error.is_none(),
-            service: Some(look.server.service_state.as_str()).filter(|_| look.server_error.is_none()),
+            reachable: probe.server_error.is_none(),
+            service: Some(probe.server.service_state.as_str()).filter(|_| probe.server_error.is_none()),
             healthy,
             error: problem,
             member_id: status.map(|status| format!("{:x}", status.member_id)),
@@ -420,15 +432,15 @@ impl<'a> ObservedCluster<'a> {
             db_size_in_use: counter(&|status| status.db_size_in_use),
             quota: metrics.and_then(|metrics| metrics.quota_bytes).map(i64_or_null),
             wal_fsync_ms: rounding::stable_fsync_ms(
-                judged.fsyncs,
+                member_health.fsyncs,
                 metrics.and_then(|metrics| metrics.fsync_stats(None))
             ),
             alarms,
-            certificate_expiry: certificate_expiry(look),
+            certificate_expiry: certificate_expiry(probe),
             clock_offset_ms: clock.map(|clock| rounding::round_clock_offset(clock.ms)),
             clock_uncertainty_ms: clock.map(|clock| rounding::round_up_uncertainty(clock.uncertainty_ms)),
             rejected: rejected.collect::<Vec<_>>(),
-            snapshots: look
+            snapshots: probe
                 .server
                 .scheduled_snapshots
                 .as_ref()
@@ -447,16 +459,16 @@ impl<'a> ObservedCluster<'a> {
             lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
                 .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
         });
-        let dialled = from.and_then(|from| self.observations.get(from)?.peer_dial_results.get(&pair.to));
+        let dialed = from.and_then(|from| self.observations.get(from)?.peer_dial_results.get(&pair.to));
         let rejected = pair.rejected_connections.as_ref().map_or(0, |(count, ..)| *count);
         let reached = to
             .and_then(|to| self.observations.get(to))
-            .is_some_and(|look| look.server_error.is_none());
+            .is_some_and(|probe| probe.server_error.is_none());
         object!(PAIR_STATUS {
             from: pair.from.as_str(),
             to: pair.to.as_str(),
             connected: pair.is_connected,
-            reachable: dialled.map(|dialled| matches!(dialled, DialResult::Open(_))),
+            reachable: dialed.map(|dialed| matches!(dialed, DialResult::Open(_))),
             error: pair.dial_error.as_deref(),
             address: pair.hosts_file_address.as_deref(),
             port: i64::from(pair.port),
@@ -482,22 +494,26 @@ impl<'a> ObservedCluster<'a> {
     fn min_round_trip_ms(&self, pair: &ObservedPair) -> Option<f64> {
         let (_, from) = self.observations.iter().find(|(name, _)| name.as_str() == pair.from)?;
         let address = from.server.peer_addresses.get(&pair.to)?.parse().ok()?;
-        let dialled = SocketAddr::new(address, pair.port);
-        from.server.min_round_trips_ms.get(&dialled.to_string()).copied()
+        let dialed = SocketAddr::new(address, pair.port);
+        from.server.min_round_trips_ms.get(&dialed.to_string()).copied()
     }
 
-    fn diagram(&self, judged: &BTreeMap<String, health::ObservedMemberHealth>, pairs: &[ObservedPair]) -> Diagram {
-        let condition = |(name, look): (&ServerName, &StatusObservation)| {
-            let judged = judged.get(name.as_str())?;
-            let status = look.status.as_ref();
-            let condition = if judged.unreachable_reason.is_some()
-                || judged.inactive_service_state.is_some()
-                || judged.unhealthy_reason.is_some()
+    fn diagram(
+        &self,
+        member_health: &BTreeMap<String, health::ObservedMemberHealth>,
+        pairs: &[ObservedPair],
+    ) -> Diagram {
+        let condition = |(name, probe): (&ServerName, &StatusObservation)| {
+            let member_health = member_health.get(name.as_str())?;
+            let status = probe.status.as_ref();
+            let condition = if member_health.unreachable_reason.is_some()
+                || member_health.inactive_service_state.is_some()
+                || member_health.unhealthy_reason.is_some()
             {
                 NodeHealth::Down
             } else if status.is_some_and(Status::is_leader) {
                 NodeHealth::Leader
-            } else if judged.role == Some(MemberRole::Learner) {
+            } else if member_health.role == Some(MemberRole::Learner) {
                 NodeHealth::Learner
             } else {
                 NodeHealth::Healthy
@@ -515,17 +531,18 @@ impl<'a> ObservedCluster<'a> {
         Diagram::from_topology(self.topology, &title).with_observations(&conditions, &pairs.collect::<Vec<_>>())
     }
 
-    /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
-    /// low in a member's first minutes (`probing/status.go`).
+    /// The round trip from the server `from` to the server `to` in ms, as the kernel measures it on the connections.
+    /// etcd's probes are the fallback. Their average begins at 0, so it is too low in a member's first minutes
+    /// (`probing/status.go`).
     fn round_trip_ms(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
-        let look = self.observations.get(from)?;
+        let probe = self.observations.get(from)?;
         let id = self.member_id(to).map(|id| format!("{id:x}"));
-        // So near is only the end of a link.
+        // Over a link, the kernel measures only the round trip to the link's local end.
         let servers = self.topology.servers();
         let linked = servers.get(to)?.is_reached_by_link_from(&servers.get(from)?.network);
-        let kernel = look.server.round_trips_ms.get(&self.dialed_address(from, to, port)?);
+        let kernel = probe.server.round_trips_ms.get(&self.dialed_address(from, to, port)?);
         let kernel = kernel.filter(|_| !linked);
-        let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean_seconds();
+        let probed = || probe.metrics.as_ref()?.round_trips.get(&id?)?.mean_seconds();
         let probed = || {
             probed()
                 .filter(|seconds| *seconds > 0.0)
@@ -535,12 +552,12 @@ impl<'a> ObservedCluster<'a> {
     }
 }
 
-fn certificate_expiry(look: &StatusObservation) -> Value {
-    if look.server.certificates.is_empty() {
+fn certificate_expiry(probe: &StatusObservation) -> Value {
+    if probe.server.certificates.is_empty() {
         return Value::Null;
     }
     let ends = CERTIFICATE_FILES.map(|(file, attribute, _)| {
-        let certificate = look.server.certificates.get(file).and_then(|pem| parse(pem).ok());
+        let certificate = probe.server.certificates.get(file).and_then(|pem| parse(pem).ok());
         let end = certificate.and_then(|certificate| certificate.not_after.format(&Rfc3339).ok());
         (attribute, end.into())
     });
@@ -551,7 +568,7 @@ fn saturating_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// Null, if it is more than anything that is counted here can be.
+/// `number` as a Terraform value. Null if it exceeds `i64`, which no real count or size does.
 fn i64_or_null(number: u64) -> Value {
     i64::try_from(number).ok().into()
 }

@@ -1,26 +1,29 @@
-//! Measured numbers as a state shows them. A number that differs at every read would change the state, and every output that uses it.
+//! Rounds measurements for the state. A number that differs at every read would change the state, and every output that
+//! uses it.
 
 use crate::core::membership::health::{FsyncStats, slow_fsync_ms};
 
-/// The steps of a round trip between 1 and 10 ms, about a quarter apart, and so on for longer ones. Each has an exact binary form: Terraform compares the
-/// number that it got with the one that it reads from its state.
+/// The values to which round trips between 1 and 10 ms are rounded, about 25% apart. Longer round trips use them times
+/// a power of ten. Each has an exact binary form: Terraform compares the number that it got with the one that it reads
+/// from its state.
 const ROUND_TRIP_STEPS_MS: [f64; 10] = [1.0, 1.25, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0];
-/// The steps of a disk, in ms: 10 is well, and from 100 on it is a problem.
+/// The values to which fsync durations are rounded, in ms. 10 is healthy, and 100 or more is a problem.
 const FSYNC_STEPS_MS: [f64; 5] = [10.0, 32.0, 100.0, 320.0, 1000.0];
-/// A round trip that differs less from the measured one is still that one, in ms.
+/// A round trip within this many ms of the preflight's measurement counts as unchanged.
 const JITTER_TOLERANCE_MS: f64 = 2.0;
-/// The steps of a clock, in ms. etcd itself warns from 1 s on.
+/// Clock offsets are rounded to a multiple of this many ms. etcd itself warns from 1 s on.
 const CLOCK_STEP_MS: i64 = 500;
 
-/// A round trip in ms. One that is near what the preflight measured is shown as that: no step is so wide that nothing lies at its edge. `least` is the
-/// least of the last minutes: a busy server answers late, and the line is as it was.
-pub(super) fn stable_round_trip_ms(now: f64, least: Option<f64>, measured: Option<f64>) -> f64 {
+/// Rounds the current round trip `now`, in ms. If `now` or the minimum of the last minutes is close to the preflight's
+/// value `measured`, that value is rounded instead. Otherwise a round trip at the edge of a step would flip between two
+/// steps, and a busy server would look like a slower network.
+pub(super) fn stable_round_trip_ms(now: f64, min: Option<f64>, measured: Option<f64>) -> f64 {
     let near = |ms: f64, measured: f64| (ms - measured).abs() <= (measured / 2.0).max(JITTER_TOLERANCE_MS);
-    let same = |measured: &f64| near(now, *measured) || least.is_some_and(|least| near(least, *measured));
+    let same = |measured: &f64| near(now, *measured) || min.is_some_and(|min| near(min, *measured));
     round_to_step(measured.filter(same).unwrap_or(now))
 }
 
-/// To the nearest step, 1 ms at least.
+/// Rounds a round trip in ms to the nearest step. The result is at least 1 ms.
 fn round_to_step(ms: f64) -> f64 {
     if !ms.is_finite() || ms <= 1.0 {
         return 1.0;
@@ -38,19 +41,20 @@ fn nearest_step(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
     steps.min_by(|one, other| distance(one).total_cmp(&distance(other)))
 }
 
-/// A synchronous write in ms: as it is now if that is a problem, else the mean since the member started.
+/// A member's fsync duration in ms, rounded to a step: the current duration if it is slow enough to be a problem, else
+/// the mean since the member started.
 pub(super) fn stable_fsync_ms(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
     let mean = since_start.map(|(_, mean, _)| mean);
     let ms = slow_fsync_ms(now).or(mean)?;
     nearest_step(ms.max(FSYNC_STEPS_MS[0]), FSYNC_STEPS_MS.into_iter())
 }
 
-/// How clocks differ, towards 0: less than a step is none.
+/// Rounds a clock offset in ms toward 0, so that an offset of less than one step is shown as 0.
 pub(super) fn round_clock_offset(ms: i64) -> i64 {
     ms / CLOCK_STEP_MS * CLOCK_STEP_MS
 }
 
-/// How much of that may be wrong.
+/// Rounds the uncertainty of a clock offset, in ms, up to a whole step.
 pub(super) fn round_up_uncertainty(ms: i64) -> i64 {
     ms.saturating_add(CLOCK_STEP_MS - 1) / CLOCK_STEP_MS * CLOCK_STEP_MS
 }
@@ -79,7 +83,7 @@ mod tests {
 
     #[test]
     fn a_busy_server_does_not_raise_the_round_trip() {
-        let shown = |least| stable_round_trip_ms(98.0, Some(least), Some(54.0)).to_bits();
+        let shown = |min| stable_round_trip_ms(98.0, Some(min), Some(54.0)).to_bits();
         assert_eq!(shown(54.2), 50_f64.to_bits());
         assert_eq!(shown(97.0), 100_f64.to_bits(), "it is longer for minutes");
     }
@@ -99,7 +103,7 @@ mod tests {
     }
 
     proptest! {
-        /// At the edge of a step too.
+        /// Jitter does not change the rounded value, even if the measurement is at the edge of a step.
         #[test]
         fn jitter_does_not_change_the_shown_round_trip(measured in 0.05f64..900.0, first in 0.6f64..1.45, second in 0.6f64..1.45) {
             let shown = |jitter: f64| stable_round_trip_ms(measured * jitter, None, Some(measured)).to_bits();

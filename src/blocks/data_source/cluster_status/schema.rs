@@ -18,24 +18,29 @@ pub(super) fn schema() -> Schema {
 }
 
 attributes! {
-    /// The data source.
+    /// The attributes of the data source `etcd_cluster_status`.
     pub(super) struct StatusAttributes as STATUS {
-        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
+        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
+        /// block.
         cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_optional_input()]))],
-        /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in parallel. Default: `10s`.
+        /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in
+        /// parallel. Default: `10s`.
         timeout: String [check(timeouts::check_timeout)],
-        /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`, `db_size_in_use`, and connections from non-members
-        /// in `rejected`. Default: false, so that each read of a healthy cluster gives the same result.
+        /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`,
+        /// `db_size_in_use`, and connections from non-members in `rejected`. Default: false, so that each read of a
+        /// healthy cluster gives the same result.
         counters: bool,
         /// The cluster's name.
         id: String [computed],
         /// Whether the cluster has a quorum, a write passes, and `problems` is empty. Null if `has_quorum` is null.
         healthy: bool [computed],
-        /// Whether a majority of the voting members is healthy. Null if the servers that were not reached may hold or complete a quorum.
+        /// Whether a majority of the voting members is healthy. Null if the servers that were not reached may hold or
+        /// complete a quorum.
         has_quorum: bool [computed],
         /// The problems of the cluster, one sentence for each.
         problems: Vec<String> [computed],
-        /// The codes of `problems`, sorted and without duplicates. The sentences may change between releases, but the codes stay the same.
+        /// The codes of `problems`, sorted and without duplicates. The sentences may change between releases, but the
+        /// codes stay the same.
         problem_codes: Vec<String> [computed],
         /// The name of the leader's server. Null if there is no leader.
         leader: String [computed],
@@ -66,14 +71,14 @@ attributes! {
         links: Vec<PairStatus> [computed],
     }
 
-    /// An element of `members`.
+    /// The status of one server and its member: an element of the attribute `members`.
     pub(super) struct MemberStatus as MEMBER_STATUS {
         /// Whether the server was reached over SSH.
         reachable: bool [computed],
         /// The state of the member's service, as systemd names it: `active`, `failed`, `inactive`.
         service: String [computed],
-        /// Whether the member is part of a quorum: a linearizable read through it succeeded. For a learner, whether it responds and has a leader. Null if
-        /// the server was not reached.
+        /// Whether the member is part of a quorum: a linearizable read through it succeeded. For a learner, whether it
+        /// responds and has a leader. Null if the server was not reached.
         healthy: bool [computed],
         /// Why the member is not healthy, or could not be queried. Null if it is healthy.
         error: String [computed],
@@ -99,8 +104,8 @@ attributes! {
         db_size_in_use: i64 [computed],
         /// The quota of the database in bytes. At that size etcd refuses writes.
         quota: i64 [computed],
-        /// How long the member's disk takes to sync the write-ahead log, in ms, in the steps 10 (or less), 32, 100, 320 and 1000. It is the mean since the
-        /// member started, or the current value if the disk is slow now.
+        /// How long the member's disk takes to sync the write-ahead log, in ms, in the steps 10 (or less), 32, 100, 320
+        /// and 1000. It is the mean since the member started, or the current value if the disk is slow now.
         wal_fsync_ms: f64 [computed],
         /// The member's alarms: `NOSPACE` or `CORRUPT`.
         alarms: Vec<String> [computed],
@@ -110,14 +115,16 @@ attributes! {
         clock_offset_ms: i64 [computed],
         /// The uncertainty of `clock_offset_ms`: half a round trip, in ms, in steps of 500.
         clock_uncertainty_ms: i64 [computed],
-        /// Connections that the member rejected on its peer port within the last 10 minutes, according to its log. While all its peers are connected, such
-        /// connections come from non-members, and are shown only with `counters`.
+        /// Connections that the member rejected on its peer port within the last 10 minutes, according to its log.
+        /// While all its peers are connected, such connections come from non-members, and are shown only with
+        /// `counters`.
         rejected: Vec<RejectedConnections> [computed],
         /// The scheduled snapshots that the server takes (`snapshots` of `etcd_member`). Null if it takes none.
         snapshots: SnapshotsStatus [computed],
     }
 
-    /// An element of a member's `rejected`.
+    /// The connections from one address that a member rejected on its peer port: an element of its attribute
+    /// `rejected`.
     pub(super) struct RejectedConnections as REJECTED {
         /// The source address of the rejected connections.
         address: String [computed],
@@ -127,15 +134,17 @@ attributes! {
         error: String [computed],
     }
 
-    /// An element of `links`.
+    /// The status of the connection from one member to another: an element of the attribute `links`.
     pub(super) struct PairStatus as PAIR_STATUS {
         /// The server that opens the connection.
         from: String [computed],
         /// The server that `from` connects to.
         to: String [computed],
-        /// Whether a peer stream is active, according to the metrics of `from` or the connection itself. Null if `from` could not be queried.
+        /// Whether a peer stream is active, according to the metrics of `from` or the connection itself. Null if `from`
+        /// could not be queried.
         connected: bool [computed],
-        /// Whether the server `from` could open a TCP connection to the peer port of `to` during this read. Null if `from` could not be queried.
+        /// Whether the server `from` could open a TCP connection to the peer port of `to` during this read. Null if
+        /// `from` could not be queried.
         reachable: bool [computed],
         /// Why `from` could not connect to `to`. Null if it could.
         error: String [computed],
@@ -143,22 +152,24 @@ attributes! {
         address: String [computed],
         /// The port that `from` connects to.
         port: i64 [computed],
-        /// The source address of the connection, as `to` sees it. Behind a NAT it may differ from the address at which other servers reach `from`. Null if
-        /// it is not known.
+        /// The source address of the connection, as `to` sees it. Behind a NAT it may differ from the address at which
+        /// other servers reach `from`. Null if it is not known.
         source_address: String [computed],
-        /// The round-trip time in ms, in steps of 25%, and at least 1. The kernel measures it if the server has `ss`. Otherwise it comes from etcd's
-        /// probes, whose value is too low in the first minutes. If the value is close to the preflight's measurement, that measurement is shown.
+        /// The round-trip time in ms, in steps of 25%, and at least 1. The kernel measures it if the server has `ss`.
+        /// Otherwise it comes from etcd's probes, whose value is too low in the first minutes. If the value is close to
+        /// the preflight's measurement, that measurement is shown.
         rtt_ms: f64 [computed],
-        /// The packet loss from `from` to `to` since the connections were opened, in percent, rounded down. It is 0 until `from` has sent 500 packets. Null
-        /// if `from` has no `ss`.
+        /// The packet loss from `from` to `to` since the connections were opened, in percent, rounded down. It is 0
+        /// until `from` has sent 500 packets. Null if `from` has no `ss`.
         loss_percent: f64 [computed],
         /// How often `from` has lost its stream to `to` since it started.
         lost_streams: i64 [computed],
-        /// How many connections from `from` the member `to` rejected within the last 10 minutes, judged by their source address.
+        /// How many connections from `from` the member `to` rejected within the last 10 minutes, judged by their source
+        /// address.
         rejected: i64 [computed],
     }
 
-    /// A member's `snapshots`.
+    /// The status of a server's scheduled snapshots: a member's attribute `snapshots`.
     pub(super) struct SnapshotsStatus as SNAPSHOTS_STATUS {
         /// The directory of the snapshots on the server.
         directory: String [computed],
@@ -174,7 +185,8 @@ attributes! {
         size: i64 [computed],
         /// When the newest snapshot in the bucket (`s3`) was taken, in RFC 3339. Null if there is none.
         copied_taken_at: String [computed],
-        /// Why the last run took or copied no snapshot, or a note that the timer is not running. Null if there is no problem.
+        /// Why the last run took or copied no snapshot, or a note that the timer is not running. Null if there is no
+        /// problem.
         error: String [computed],
     }
 }

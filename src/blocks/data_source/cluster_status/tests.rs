@@ -1,4 +1,4 @@
-//! A member's malformed or deviating answer changes only that member's values.
+//! Tests that a member's malformed or deviating response changes only that member's values.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -37,7 +37,8 @@ fn topology_with_servers(servers: &[(&str, &str)]) -> Topology {
     Topology::new(cluster, domain, Scheme::Https, servers.collect::<Vec<_>>()).unwrap()
 }
 
-/// A look at a server that measures these numbers, and whose kernel and clock say these.
+/// An observation of a server whose metrics and kernel statistics all have the value `number`, and whose clock reads
+/// `clock`.
 fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     let metrics = format!(
         "etcd_server_has_leader 1\netcd_disk_wal_fsync_duration_seconds_sum {number}\netcd_disk_wal_fsync_duration_seconds_count 10\n\
@@ -59,17 +60,17 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     }
 }
 
-/// The status that Terraform gets if one server sends these values and the other sends valid ones.
+/// The status that Terraform gets if the server a1 reports `number` and `clock`, and b1 reports valid values.
 fn status_with_one_odd_server(number: &str, clock: &str) -> Value {
-    let looks = [
+    let probes = [
         ("a1", fake_observation(number, clock)),
         ("b1", fake_observation("25", "1700000000.000000000")),
     ];
-    let looks: BTreeMap<ServerName, StatusObservation> = looks
+    let probes: BTreeMap<ServerName, StatusObservation> = probes
         .into_iter()
-        .map(|(name, look)| (ServerName::parse(name).unwrap(), look))
+        .map(|(name, probe)| (ServerName::parse(name).unwrap(), probe))
         .collect();
-    let state = report::build_state(Value::object([]), &two_server_topology(), &looks, &BTreeMap::new());
+    let state = report::build_state(Value::object([]), &two_server_topology(), &probes, &BTreeMap::new());
     let r#type = attributes_type(&schema::schema().attributes);
     encode(&state, &r#type).expect("Terraform takes it");
     state
@@ -95,18 +96,18 @@ fn an_invalid_number_is_null_only_for_its_member() {
 
 #[test]
 fn an_unreachable_member_is_null_and_not_unhealthy() {
-    let looks = ["a1", "b1"].map(|name| {
+    let probes = ["a1", "b1"].map(|name| {
         let server_error = (name == "b1").then(|| "no answer".to_owned());
-        let look = StatusObservation {
+        let probe = StatusObservation {
             server_error,
             ..fake_observation("25", "1700000000.000000000")
         };
-        (ServerName::parse(name).unwrap(), look)
+        (ServerName::parse(name).unwrap(), probe)
     });
     let state = report::build_state(
         Value::object([]),
         &two_server_topology(),
-        &looks.into(),
+        &probes.into(),
         &BTreeMap::new(),
     );
     assert!(state.get("has_quorum").is_null() && state.get("healthy").is_null());
@@ -122,15 +123,15 @@ fn an_unreachable_member_is_null_and_not_unhealthy() {
 
 #[test]
 fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
-    let looks = ["a1", "b1"].map(|name| {
-        let mut look = fake_observation("25", "1700000000.000000000");
-        look.server.service_state = "failed".to_owned();
-        (ServerName::parse(name).unwrap(), look)
+    let probes = ["a1", "b1"].map(|name| {
+        let mut probe = fake_observation("25", "1700000000.000000000");
+        probe.server.service_state = "failed".to_owned();
+        (ServerName::parse(name).unwrap(), probe)
     });
     let state = report::build_state(
         Value::object([]),
         &two_server_topology(),
-        &looks.into(),
+        &probes.into(),
         &BTreeMap::new(),
     );
     let command = "`journalctl -u etcd-main.service || tail /var/l??/etcd-services/etcd-main.service.log`";
@@ -139,8 +140,9 @@ fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
     assert_eq!(named.count(), 2, "{problems:?}");
 }
 
-/// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
-fn status_of_three_members(answers: [(u64, usize); 3]) -> Value {
+/// The status of three members with the IDs 1 to 3. Each tuple has the ID of the leader that one member reports, and
+/// the length of its member list.
+fn status_of_three_members(responses: [(u64, usize); 3]) -> Value {
     let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];
     let topology = topology_with_servers(&servers);
     let member = |(id, (name, _)): (u64, (&str, &str))| Member {
@@ -151,7 +153,7 @@ fn status_of_three_members(answers: [(u64, usize); 3]) -> Value {
         is_learner: false,
     };
     let members: Vec<Member> = (1..).zip(servers).map(member).collect();
-    let looks = members.iter().zip(answers).map(|(own, (leader_id, listed))| {
+    let probes = members.iter().zip(responses).map(|(own, (leader_id, listed))| {
         let status = Status {
             member_id: own.id,
             cluster_id: 7,
@@ -168,16 +170,16 @@ fn status_of_three_members(answers: [(u64, usize); 3]) -> Value {
             is_learner: false,
             errors: Vec::new(),
         };
-        let look = StatusObservation {
+        let probe = StatusObservation {
             status: Some(status),
             quorum_confirmed_read: leader_id != 0,
             member_list: Some(members[..listed].to_vec()),
             ..fake_observation("25", "1700000000.000000000")
         };
-        (ServerName::parse(&own.name).unwrap(), look)
+        (ServerName::parse(&own.name).unwrap(), probe)
     });
-    let looks: BTreeMap<ServerName, StatusObservation> = looks.collect();
-    report::build_state(Value::object([]), &topology, &looks, &BTreeMap::new())
+    let probes: BTreeMap<ServerName, StatusObservation> = probes.collect();
+    report::build_state(Value::object([]), &topology, &probes, &BTreeMap::new())
 }
 
 #[test]
@@ -203,10 +205,14 @@ fn a_lone_leader_does_not_make_the_cluster_healthy() {
 
 #[test]
 fn an_outdated_member_list_is_no_split_brain() {
-    // a1 catches up after c1 joined. Then c1 was removed between the two questions.
-    for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
-        let state = status_of_three_members(answers);
-        assert_eq!(state.at_path(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
+    // a1 catches up after c1 joined. Then c1 was removed between the two queries.
+    for responses in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
+        let state = status_of_three_members(responses);
+        assert_eq!(
+            state.at_path(&["members", "a1", "error"]),
+            &Value::Null,
+            "{responses:?}"
+        );
     }
 }
 

@@ -1,5 +1,5 @@
-//! Connections of the tunnel: each goes to a healthy member, and is cut when that one is healthy no more, so that the client
-//! connects again and gets to another.
+//! Forwards each connection of the tunnel to a healthy member. A connection is closed when its member becomes
+//! unhealthy, so that the client reconnects and reaches another member.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,19 +18,19 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Tunnel;
 
-/// How long a member may take to answer.
+/// How long a member may take to respond to a health check, or to accept a connection.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often members are looked at.
+/// How often the tunnel checks the health of the members.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Where the tunnel's connections go.
+/// Tracks which members are healthy, and forwards the tunnel's connections to one of them.
 pub(super) struct Forwarder {
     connections: Arc<Connections>,
     cluster: ClusterModel,
     topology: Topology,
-    /// How long a healthy member is waited for.
+    /// How long the opening of the tunnel, and each new connection, waits for a healthy member.
     healthy_member_timeout: Duration,
-    /// The healthy members by the names of their servers, each with what cuts the connections to it.
+    /// The healthy members by server name, each with the token whose cancellation closes the connections to it.
     healthy_members: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
@@ -50,10 +50,11 @@ impl Forwarder {
         }
     }
 
-    /// Waits until a member is healthy.
+    /// Waits until at least one member is healthy.
     ///
     /// # Errors
-    /// A message that says why there is none.
+    ///
+    /// If no member is healthy in time, with the last reason.
     pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
         let deadline = Instant::now() + self.healthy_member_timeout;
         loop {
@@ -74,7 +75,8 @@ impl Forwarder {
         }
     }
 
-    /// Looks who is healthy, and cuts the connections to those that were and are no more.
+    /// Checks which members are healthy, and closes the connections to members that have become unhealthy. Fails with
+    /// the reasons if no member is healthy.
     async fn check_member_health(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
         let asked = self.topology.servers().keys().map(|name| async move {
             let asking = async {
@@ -90,11 +92,11 @@ impl Forwarder {
             };
             (name.to_string(), asking.await)
         });
-        let answers = join_all(asked).await;
+        let responses = join_all(asked).await;
         let mut reasons = Vec::new();
         let mut healthy = self.healthy_members.lock().unwrap_or_else(PoisonError::into_inner);
-        for (name, answer) in answers {
-            match answer {
+        for (name, response) in responses {
+            match response {
                 Ok(()) => drop(healthy.entry(name).or_default()),
                 Err(why) => {
                     reasons.push(why);
@@ -111,11 +113,11 @@ impl Forwarder {
         }
     }
 
-    /// Looks again and again until the end.
+    /// Checks the members' health periodically, until `ended` is canceled.
     pub(super) async fn watch_member_health(self: Arc<Self>, ended: CancellationToken) {
         let watching = async {
             loop {
-                // If no member answers any more, the borrowed certificate may have been replaced.
+                // If no member responds anymore, the borrowed certificate may have been replaced.
                 if let Ok(etcd_client) =
                     client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
                         .await
@@ -136,13 +138,14 @@ impl Forwarder {
         }
     }
 
-    /// Takes connections until the end.
+    /// Accepts connections on `listener` and forwards each to a healthy member, until `ended` is canceled.
     pub(super) async fn accept_connections(self: Arc<Self>, listener: Listener, ended: CancellationToken) {
         let pass = |stream| Arc::clone(&self).forward_connection(stream, ended.clone());
         listener.accept_connections(ended.clone(), pass).await;
     }
 
-    /// Passes everything on, both ways.
+    /// Copies data in both directions between a client's `stream` and a healthy member, until a side closes, the member
+    /// becomes unhealthy, or the tunnel ends.
     async fn forward_connection(self: Arc<Self>, mut stream: Stream, ended: CancellationToken) {
         let found = tokio::select! {
             found = timeout(self.healthy_member_timeout, self.connect_to_healthy_member()) => found,
@@ -164,7 +167,8 @@ impl Forwarder {
         }
     }
 
-    /// A stream to the first healthy member that takes one, and what will cut it.
+    /// Connects to the first healthy member that accepts, and retries until one does. Returns its server's name, the
+    /// stream, and the token that is canceled when the member becomes unhealthy.
     async fn connect_to_healthy_member(&self) -> (String, Tunnel, CancellationToken) {
         loop {
             let healthy = self
@@ -173,7 +177,7 @@ impl Forwarder {
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
             for (name, cut) in healthy {
-                // One that does not answer any more shows by that; the next look takes it out.
+                // A member that has stopped responding times out here. The next health check removes it.
                 if let Ok(Some(tunnel)) = timeout(QUERY_TIMEOUT, self.dial_client_port(&name)).await {
                     return (name, tunnel, cut);
                 }

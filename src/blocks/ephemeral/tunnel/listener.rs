@@ -1,5 +1,5 @@
-//! Where a tunnel listens: a port of the loopback, which every user of the machine can connect to, or a socket in a folder that only
-//! the user who runs Terraform can enter.
+//! Where a tunnel listens: a loopback port, to which every user of the machine can connect, or a Unix socket in a
+//! directory that only the user who runs Terraform can enter.
 
 use std::future::Future;
 use std::io;
@@ -15,45 +15,52 @@ use tokio_util::sync::CancellationToken;
 
 use crate::host::platform::{self, PrivateSocket};
 
-/// The most connections that are passed on at a time. Each takes a few descriptors; further ones wait.
+/// The maximum number of connections that are forwarded at a time, since each takes a few file descriptors. Further
+/// connections wait.
 const MAX_CONNECTIONS: usize = 64;
-/// Pause after a connection that could not be taken, such as where no descriptor is left; it doubles up to the other.
+/// The pause after a failed `accept`, such as when no file descriptor is left. It doubles with each failure, up to
+/// [`MAX_ACCEPT_BACKOFF`].
 const INITIAL_ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
-/// The socket's name. etcd's clients check a member's certificate for the last part of the path, and every member's is good for this one.
+/// The file name of the Unix socket. etcd's clients verify a member's certificate against the last part of the socket's
+/// path, and every member's certificate is valid for this name.
 const SOCKET_FILE_NAME: &str = "localhost";
 
 pub(super) type Stream = Either<TcpStream, platform::Stream>;
 
-/// A place where clients connect. It ends with its value, and so does the socket's folder.
+/// The local port or socket that the tunnel's clients connect to. Dropping it closes it, and removes the socket's
+/// directory.
 #[derive(Debug)]
 pub(super) enum Listener {
-    /// A port of 127.0.0.1.
+    /// A TCP port on 127.0.0.1.
     Port(TcpListener),
     Socket(PrivateSocket),
 }
 
 impl Listener {
-    /// Any port that is free.
+    /// Listens on any free port of 127.0.0.1.
     ///
     /// # Errors
-    /// If the system has none.
+    ///
+    /// If the system has no free port.
     pub(super) async fn bind_port() -> io::Result<Self> {
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map(Self::Port)
     }
 
-    /// A socket in a new folder for temporary files, which no other user can enter.
+    /// Listens on a Unix socket in a new temporary directory, which no other user can enter.
     ///
     /// # Errors
-    /// If the folder or the socket can't be made, with the path.
+    ///
+    /// If the directory or the socket can't be created. The error has the path.
     pub(super) fn bind_socket() -> io::Result<Self> {
         PrivateSocket::bind("etcd-tunnel-", SOCKET_FILE_NAME).map(Self::Socket)
     }
 
-    /// Where to connect to: `127.0.0.1:40123`, or the socket's path.
+    /// The address that clients connect to, such as `127.0.0.1:40123`, or the socket's path.
     ///
     /// # Errors
-    /// If the system doesn't say which port it is.
+    ///
+    /// If the system does not report the port.
     pub(super) fn address(&self) -> io::Result<String> {
         match self {
             Self::Port(listener) => listener.local_addr().map(|address| address.to_string()),
@@ -68,7 +75,8 @@ impl Listener {
         }
     }
 
-    /// Takes connections until the end, and has each passed on.
+    /// Accepts connections until `ended` is canceled, and spawns `pass` for each. At most [`MAX_CONNECTIONS`] are
+    /// handled at a time.
     pub(super) async fn accept_connections<F>(self, ended: CancellationToken, pass: impl Fn(Stream) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -132,8 +140,8 @@ mod tests {
         let listener = Listener::bind_socket().expect("a socket");
         let address = PathBuf::from(listener.address().expect("a path"));
         assert!(address.is_absolute() && address.ends_with("localhost"), "{address:?}");
-        let folder = address.parent().expect("a folder").to_owned();
-        let mode = std::fs::metadata(&folder).expect("there").permissions().mode();
+        let dir = address.parent().expect("a folder").to_owned();
+        let mode = std::fs::metadata(&dir).expect("there").permissions().mode();
         assert_eq!(mode & 0o7777, 0o700);
         let ended = CancellationToken::new();
         let accepting = tokio::spawn(listener.accept_connections(ended.clone(), echo));
@@ -143,20 +151,20 @@ mod tests {
         );
         ended.cancel();
         accepting.await.expect("it ends");
-        assert!(!folder.exists());
+        assert!(!dir.exists());
     }
 
     #[tokio::test]
     async fn connections_beyond_the_limit_wait() {
         let listener = Listener::bind_port().await.expect("a port");
         let address = listener.address().expect("a port");
-        let (now, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (now, max) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let ended = CancellationToken::new();
-        let (counted, highest) = (Arc::clone(&now), Arc::clone(&most));
+        let (counted, highest) = (Arc::clone(&now), Arc::clone(&max));
         let pass = move |stream| {
-            let (now, most) = (Arc::clone(&counted), Arc::clone(&highest));
+            let (now, max) = (Arc::clone(&counted), Arc::clone(&highest));
             async move {
-                most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                max.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 echo(stream).await;
                 now.fetch_sub(1, Ordering::SeqCst);
             }
@@ -172,7 +180,7 @@ mod tests {
         idle.pop();
         let served = timeout(Duration::from_secs(5), last.read_u8()).await;
         assert_eq!(served.expect("it has a place now").expect("read"), b'7');
-        assert_eq!(most.load(Ordering::SeqCst), MAX_CONNECTIONS);
+        assert_eq!(max.load(Ordering::SeqCst), MAX_CONNECTIONS);
         ended.cancel();
     }
 
@@ -191,7 +199,7 @@ mod tests {
             .sum()
     }
 
-    /// In a process of its own, since it takes all descriptors.
+    /// Runs the test `without_descriptors` in a separate process, since that test uses up all file descriptors.
     #[test]
     fn without_descriptors_it_waits_and_does_not_spin() {
         let this = std::env::current_exe().expect("this test");
@@ -201,8 +209,8 @@ mod tests {
             .args(["--ignored", "--exact", name])
             .output();
         let ran = ran.expect("it runs");
-        let said = String::from_utf8_lossy(&ran.stdout);
-        assert!(ran.status.success() && said.contains("1 passed"), "{said}");
+        let reported = String::from_utf8_lossy(&ran.stdout);
+        assert!(ran.status.success() && reported.contains("1 passed"), "{reported}");
     }
 
     #[tokio::test]
@@ -230,7 +238,10 @@ mod tests {
         taken.clear();
         let spent = processor_ticks() - before;
         assert!(spent < 20, "{spent} ticks in 2 s");
-        let answer = timeout(Duration::from_secs(5), asking).await;
-        assert_eq!(answer.expect("served once there are descriptors").expect("read"), b'7');
+        let response = timeout(Duration::from_secs(5), asking).await;
+        assert_eq!(
+            response.expect("served once there are descriptors").expect("read"),
+            b'7'
+        );
     }
 }

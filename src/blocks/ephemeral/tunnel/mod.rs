@@ -1,5 +1,5 @@
-//! `ephemeral "etcd_tunnel"`: a port or a socket on the machine that runs Terraform, through SSH to a healthy member's port for clients, for
-//! as long as the run lasts. It ends with the process at the latest.
+//! `ephemeral "etcd_tunnel"`: a port or a socket on the machine that runs Terraform, forwarded through SSH to a healthy
+//! member's client port for the duration of the run. The tunnel ends with the process at the latest.
 
 mod forward;
 mod listener;
@@ -27,22 +27,24 @@ use forward::Forwarder;
 use listener::Listener;
 use warnings::Warning;
 
-/// How long a healthy member is waited for.
+/// How long the tunnel waits for a healthy member, if `timeout` is not set.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 attributes! {
-    /// The ephemeral resource.
+    /// The attributes of the ephemeral resource `etcd_tunnel`.
     struct TunnelAttributes as TUNNEL {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
-        /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`. Default: `30s`.
+        /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`.
+        /// Default: `30s`.
         timeout: String [check(timeouts::check_timeout)],
-        /// Whether to listen on a Unix socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket, while every user of the
-        /// machine can connect to the port. Default: false.
+        /// Whether to listen on a Unix socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use
+        /// the socket, while every user of the machine can connect to the port. Default: false.
         unix_socket: bool,
         /// The local address of the tunnel, such as `127.0.0.1:40123`, or the path of the socket.
         address: String [computed],
-        /// The local address of the tunnel as an etcd endpoint, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
+        /// The local address of the tunnel as an etcd endpoint, such as `https://127.0.0.1:40123` or
+        /// `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
         endpoint: String [computed],
         /// A name for which every member's certificate is valid, if a client needs one. Null without TLS.
         server_name: String [computed],
@@ -53,13 +55,12 @@ attributes! {
 
 pub struct Tunnel {
     connections: Arc<Connections>,
-    /// Those that are open, by what their private data say.
+    /// The open tunnels, by the ID that Terraform keeps in their private data. Dropping a guard closes its tunnel.
     open_tunnels: Mutex<HashMap<String, DropGuard>>,
     next_tunnel_id: AtomicU64,
 }
 
 impl Tunnel {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
@@ -78,12 +79,17 @@ impl Tunnel {
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
-        let within = timeouts::parse_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
+        let timeout = timeouts::parse_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
         let tls = cluster
             .certificate_authorities
             .as_ref()
             .map(|all| all.client.trusted_pem().to_owned());
-        let forward = Arc::new(Forwarder::new(Arc::clone(&self.connections), cluster, topology, within));
+        let forward = Arc::new(Forwarder::new(
+            Arc::clone(&self.connections),
+            cluster,
+            topology,
+            timeout,
+        ));
         let ended = CancellationToken::new();
         let guard = ended.clone().drop_guard();
         let healthy = tokio::select! {
@@ -91,7 +97,8 @@ impl Tunnel {
             () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
         if let Err(reason) = healthy {
-            // A plan opens it too, perhaps the one that is to bring the members back.
+            // This is only a warning: a plan opens the tunnel too, and that may be the plan that brings the members
+            // back.
             diagnostics.push(Warning::NoHealthyMember { reason }.into());
         }
         let private = config.known(TUNNEL.unix_socket()) == Some(true);

@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "unanswered")]
     NoHealthyMember { reason: String },
-    /// Without TLS nothing but the place keeps others out.
+    /// The tunnel listens on a port and the cluster has no TLS, so every local user can use the cluster.
     #[strum(serialize = "open-to-all")]
     OpenToAllLocalUsers { cluster: &'a str },
 }

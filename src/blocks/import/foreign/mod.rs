@@ -1,4 +1,4 @@
-//! Observes a cluster that was made by other means, and checks whether it can be adopted. Changes nothing.
+//! Observes a cluster that this provider did not create, and checks whether it can be adopted. Changes nothing.
 
 mod trust;
 
@@ -30,10 +30,10 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
-/// How long a server or a member may take to answer.
+/// How long a server or a member may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The observed state of the member on one server.
+/// The observed state of the foreign member on one server.
 struct ObservedForeignServer {
     host_keys: PresentedHostKeys,
     service: ObservedForeignService,
@@ -47,10 +47,11 @@ struct MemberResponse {
     status: Status,
 }
 
-/// Looks at all servers and members.
+/// Reads a cluster that this provider did not create from its servers and members, and checks that it can be adopted.
 ///
 /// # Errors
-/// If a member can't be asked or can't be adopted.
+///
+/// If a member can't be queried or can't be adopted.
 pub(super) async fn read_foreign_cluster(
     connections: &Connections,
     given: &ImportTarget,
@@ -70,21 +71,21 @@ pub(super) async fn read_foreign_cluster(
         let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
-    let seen = observe_servers(connections, name, &models, service).await?;
-    let tls = seen.values().any(|one| one.foreign_member.uses_tls);
-    if seen.values().any(|one| one.foreign_member.uses_tls != tls) {
+    let observed = observe_servers(connections, name, &models, service).await?;
+    let tls = observed.values().any(|one| one.foreign_member.uses_tls);
+    if observed.values().any(|one| one.foreign_member.uses_tls != tls) {
         return Err(cluster_error(
             "Some members use TLS, and others don't. First configure all members the same way, with the tool that manages the cluster now. Then import \
              again.".to_owned(),
         ));
     }
-    let mut cluster = cluster_attributes(given, service, &seen);
+    let mut cluster = cluster_attributes(given, service, &observed);
     let mut trust = trust::ForeignCertificates::default();
     if tls {
-        trust = trust::read_certificates(connections, name, &models, &seen).await?;
+        trust = trust::read_certificates(connections, name, &models, &observed).await?;
         cluster.set(CLUSTER.certificate_authorities(), trust.cas.clone());
     }
-    let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
+    let ignores_common_names = observed.values().any(|one| tls && !one.foreign_member.client_cert_auth);
     let no_user = || {
         import_error_with_code(
             RefusalCode::AdoptionAuthEnabled,
@@ -96,18 +97,18 @@ pub(super) async fn read_foreign_cluster(
             },
         )
     };
-    let answers = query_members(connections, name, &cluster, trust.borrowed_cert_and_key.take(), no_user).await?;
-    let members = confirmed_member_list(name, &answers, no_user).await?;
-    let statuses = answers
+    let responses = query_members(connections, name, &cluster, trust.borrowed_cert_and_key.take(), no_user).await?;
+    let members = confirmed_member_list(name, &responses, no_user).await?;
+    let statuses = responses
         .iter()
         .map(|(server, answer)| (server.clone(), answer.status.clone()));
     let problems = adoption_problems(&statuses.collect(), &members);
     if !problems.is_empty() {
         return Err(cluster_error(problems.join(" ")));
     }
-    let id = answers.values().next().map_or(0, |answer| answer.status.cluster_id);
+    let id = responses.values().next().map_or(0, |answer| answer.status.cluster_id);
     let token = format!("adopted-{id:x}");
-    for (server, one) in &seen {
+    for (server, one) in &observed {
         if let Some(other) = one.service.cluster_token.as_ref().filter(|other| **other != token) {
             return Err(cluster_error(format!(
                 "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster a different name."
@@ -115,10 +116,10 @@ pub(super) async fn read_foreign_cluster(
         }
     }
     cluster.set(CLUSTER.token(), token);
-    let found: Result<BTreeMap<String, ImportedMember>, String> = seen
+    let found: Result<BTreeMap<String, ImportedMember>, String> = observed
         .into_iter()
         .map(|(server, one)| {
-            let answer = answers.get(&server).map(|answer| &answer.status);
+            let answer = responses.get(&server).map(|answer| &answer.status);
             let mut member = to_imported_member(name, &server, one, answer, &members)?;
             let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
             member.lost_certificate_names = trust.lost_certificate_names(&server, &models, domain);
@@ -140,7 +141,7 @@ async fn observe_servers(
         Ok((PresentedHostKeys::with_machine_revision(&host).await?, sight))
     })
     .await;
-    let mut seen = BTreeMap::new();
+    let mut observed = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in looked {
         let refuse = |why: &str| import_error(name, &format!("Server {server}: {why}."));
@@ -161,7 +162,7 @@ async fn observe_servers(
                         foreign_member,
                         version,
                     };
-                    seen.insert(server, one);
+                    observed.insert(server, one);
                 }
             },
         }
@@ -169,19 +170,23 @@ async fn observe_servers(
     if diagnostics.has_errors() {
         return Err(diagnostics);
     }
-    Ok(seen)
+    Ok(observed)
 }
 
-/// The cluster as far as its servers tell.
-fn cluster_attributes(given: &ImportTarget, service: &str, seen: &BTreeMap<String, ObservedForeignServer>) -> Value {
+/// Returns the cluster's attributes as far as they follow from its servers, without the token and the CAs.
+fn cluster_attributes(
+    given: &ImportTarget,
+    service: &str,
+    observed: &BTreeMap<String, ObservedForeignServer>,
+) -> Value {
     let mut servers = given.servers.clone();
-    for (server, one) in seen {
+    for (server, one) in observed {
         let mut with_key = servers.entry(server).clone();
         one.host_keys.pin_in_state(&mut with_key);
         servers.set_entry(server, with_key);
     }
     let domain = ClusterName::parse(&given.cluster_name).map(|name| Domain::default_for_cluster(&name).to_string());
-    let first = seen.values().next().map(|one| &one.foreign_member);
+    let first = observed.values().next().map(|one| &one.foreign_member);
     let tls = if first.is_some_and(|foreign_member| foreign_member.uses_tls) {
         Value::Null
     } else {
@@ -200,7 +205,8 @@ fn cluster_attributes(given: &ImportTarget, service: &str, seen: &BTreeMap<Strin
     })
 }
 
-/// Asks every member, with a certificate of the authority's where its key is known, and else with that of a member.
+/// Queries the status of every member. The client certificate is issued by the CA if its key is known, and else
+/// borrowed from a member.
 async fn query_members(
     connections: &Connections,
     name: &str,
@@ -221,12 +227,12 @@ async fn query_members(
     };
     let tls = match (&model.certificate_authorities, &keys.client) {
         (None, _) => None,
-        (Some(authorities), Some(_)) => {
-            let material = keys.issue_provider_certificate(authorities);
+        (Some(cas), Some(_)) => {
+            let material = keys.issue_provider_certificate(cas);
             Some(material.map_err(|error| import_error(name, &error.to_string()))?)
         }
-        (Some(authorities), None) => borrowed.map(|(cert_pem, key_pem)| TlsMaterial {
-            ca_pem: authorities.client.trusted_pem().to_owned(),
+        (Some(cas), None) => borrowed.map(|(cert_pem, key_pem)| TlsMaterial {
+            ca_pem: cas.client.trusted_pem().to_owned(),
             cert_pem,
             key_pem,
         }),
@@ -239,10 +245,10 @@ async fn query_members(
             Ok::<_, EtcdClientError>((server.clone(), MemberResponse { api, status }))
         }
     });
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
         match outcome {
-            Ok((server, answer)) => drop(answers.insert(server, answer)),
+            Ok((server, answer)) => drop(responses.insert(server, answer)),
             Err(EtcdClientError::Api(error)) if error.is_auth_failure() => return Err(no_user()),
             Err(error) => {
                 let problem = format!(
@@ -260,17 +266,17 @@ async fn query_members(
     if diagnostics.has_errors() {
         return Err(diagnostics);
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// The member list, confirmed by a quorum.
 async fn confirmed_member_list(
     name: &str,
-    answers: &BTreeMap<String, MemberResponse>,
+    responses: &BTreeMap<String, MemberResponse>,
     no_user: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
     let unfit = |problem: &str| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, problem);
-    let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
+    let Some(answer) = responses.values().find(|answer| !answer.status.is_learner) else {
         return Err(unfit(
             "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",
         ));
@@ -291,7 +297,8 @@ async fn confirmed_member_list(
 const AUTH_ENABLED_MESSAGE: &str = "The cluster has authentication (RBAC) enabled (etcdctl auth enable), and the provider has no certificate for the user \
     root. Set the private key of the cluster's client CA in the provider (certificate_authorities), so that the provider can issue that certificate.";
 
-/// The order matters: with `client-cert-auth`, the gateway refuses every certificate that has a common name.
+/// The refusal for a cluster whose clients authenticate by password. The order of its steps matters: with
+/// `client-cert-auth`, the gateway refuses every certificate that has a common name.
 const PASSWORD_AUTH_MESSAGE: &str = "The cluster has authentication (RBAC) enabled, and its members run without client-cert-auth, so only passwords log in. The \
     provider logs in as root with a certificate, which needs that option. This step changed nothing. Take these steps in this order:\n\n\
     1. Give each client of etcd's HTTP gateway, such as Patroni, a certificate without a common name. It keeps its password. With client-cert-auth, \
@@ -300,7 +307,7 @@ const PASSWORD_AUTH_MESSAGE: &str = "The cluster has authentication (RBAC) enabl
     3. Turn client-cert-auth on for clients, and restart the members one at a time.\n\
     4. Set the private key of the client CA in the provider (certificate_authorities), and import again.";
 
-/// The obstacles to adopting the members one at a time.
+/// Returns a message for each problem that prevents adopting the members one at a time.
 fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
     let mut problems = Vec::new();
     let clusters: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();

@@ -1,4 +1,4 @@
-//! The trusted authorities and the peer identities of a cluster that was made by other means.
+//! The trusted CAs and the peer identities of a cluster that this provider did not create.
 
 use std::collections::BTreeMap;
 
@@ -16,36 +16,37 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-/// The certificates on the servers.
+/// The CAs and member certificates that were read from the servers of a foreign cluster.
 #[derive(Default)]
 pub(super) struct ForeignCertificates {
-    /// As `certificate_authorities` has them, without keys.
+    /// The cluster's CAs in the form of the attribute `certificate_authorities`, without keys.
     pub cas: Value,
-    /// One member's certificate and key, borrowed to ask all members.
+    /// One member's certificate and key, borrowed to query all members.
     pub borrowed_cert_and_key: Option<(String, Secret)>,
-    /// The certificate that each member shows to clients.
+    /// The certificate that each member presents to clients, by server name.
     serving_certificates: BTreeMap<String, String>,
 }
 
-/// Reads the certificates. The authorities have to be the same on all servers, one for each kind.
+/// Reads the CAs and the members' certificates from the servers.
 ///
 /// # Errors
-/// If they are not.
+///
+/// Unless all servers have the same single peer CA and the same single client CA.
 pub(super) async fn read_certificates(
     connections: &Connections,
     name: &str,
     models: &BTreeMap<String, ServerModel>,
-    seen: &BTreeMap<String, ObservedForeignServer>,
+    observed: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<ForeignCertificates, Diagnostics> {
     let read = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |server, host| {
-        let files = seen[server].foreign_member.certificates.clone();
+        let files = observed[server].foreign_member.certificates.clone();
         async move {
             let script = Script::new("reading the CA certificates")
                 .set("peer", &files.peer_ca_file)
                 .set("client", &files.client_ca_file)
                 .set("certificate", &files.cert_file)
                 .set("key", &files.key_file)
-                .set("main", seen[server].service.process_id.as_deref().unwrap_or("0"))
+                .set("main", observed[server].service.process_id.as_deref().unwrap_or("0"))
                 .include(PROCESS_FILE_FUNCTION)
                 .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
                 .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
@@ -58,7 +59,7 @@ pub(super) async fn read_certificates(
     .await;
     let mut trust = ForeignCertificates::default();
     // Compare the certificates, not their text: one certificate may be formatted in several ways.
-    let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
+    let mut cas: [BTreeMap<String, String>; 2] = Default::default();
     for (server, files) in read {
         let files = files.map_err(|error| {
             let problem = format!("Server {server} could not be queried: {error}.");
@@ -88,7 +89,7 @@ pub(super) async fn read_certificates(
                     &problem,
                 ));
             };
-            authorities[all].entry(fingerprint).or_insert(text);
+            cas[all].entry(fingerprint).or_insert(text);
         }
         trust
             .serving_certificates
@@ -96,7 +97,7 @@ pub(super) async fn read_certificates(
         trust.borrowed_cert_and_key = trust.borrowed_cert_and_key.or(certificate.zip(key.map(Secret::new)));
     }
     let mut kinds = BTreeMap::new();
-    for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
+    for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&cas) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
             let problem = format!(
                 "The members trust different {kind} CAs. All members have to trust the same CA. This step changed nothing. Compare the \
@@ -109,18 +110,19 @@ pub(super) async fn read_certificates(
                 &problem,
             ));
         };
-        let authority = object!(AUTHORITY {
+        let ca = object!(AUTHORITY {
             certificate: certificate.as_str(),
             trusted: certificate.as_str(),
             private_key: Value::Null
         });
-        kinds.insert(kind.to_string(), authority);
+        kinds.insert(kind.to_string(), ca);
     }
     trust.cas = Value::Map(kinds);
     Ok(trust)
 }
 
-/// The one authority in a file, and what it is told by.
+/// Returns the fingerprint and the text of the CA certificate in a PEM file. `None` unless the file has exactly one
+/// certificate, and that is a CA.
 fn parse_single_ca(text: &str) -> Option<(String, String)> {
     let info = parse(text).ok()?;
     let one = count_certificates(text) == 1;
@@ -128,7 +130,8 @@ fn parse_single_ca(text: &str) -> Option<(String, String)> {
 }
 
 impl ForeignCertificates {
-    /// The names in the member's old certificate for clients that the new one will lack.
+    /// Returns the names and addresses in the member's old certificate for clients that the provider's new certificate
+    /// will lack.
     pub(super) fn lost_certificate_names(
         &self,
         server: &str,
@@ -144,7 +147,8 @@ impl ForeignCertificates {
             "::1".to_owned(),
             format!("{server}.{domain}"),
         ];
-        // Installers put all addresses into one certificate. A client that dials another server's address gets that server's certificate.
+        // Installers put all addresses into one certificate. A client that dials another server's address gets that
+        // server's certificate.
         stay.extend(servers.values().map(|one| one.private_address.clone()));
         stay.extend(servers.values().filter_map(|one| one.public_address.clone()));
         let addresses = info.ip_addresses.iter().map(ToString::to_string);

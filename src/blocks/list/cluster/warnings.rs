@@ -1,4 +1,4 @@
-//! The warnings of the list. `docs/guides/codes.md` lists their codes.
+//! The warnings of `list "etcd_cluster"`. `docs/guides/codes.md` lists their codes.
 
 use super::QUERY;
 use crate::plugin::diagnostics::{Diagnostic, Severity};

@@ -1,4 +1,4 @@
-//! The texts about new machines.
+//! The warnings and refusals about replaced machines.
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::machine_replacement::QuorumRisk;

@@ -1,4 +1,4 @@
-//! `etcd_auth`: access control, switched on as long as this is there.
+//! `etcd_auth`: enables etcd's authentication and access control for as long as the resource exists.
 
 use std::sync::Arc;
 
@@ -30,7 +30,6 @@ pub struct AuthResource {
 }
 
 impl AuthResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -71,26 +70,26 @@ impl AuthResource {
         let role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
         let user = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
         perform_calls(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
-        // As root: that is what everything from now on depends on.
+        // Confirms that the provider can query the cluster as root, which every later step depends on.
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }
 
     async fn disable_auth(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
-        // The create after this finds it on.
-        if thing.is_being_replaced(private) {
+        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
+        // In a replacement, authentication stays enabled for the create that follows.
+        if entity.is_being_replaced(private) {
             return Ok(());
         }
         let api = TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        if is_owned_by_newer_object(&self.connections, &thing, &api, private).await? {
+        if is_owned_by_newer_object(&self.connections, &entity, &api, private).await? {
             return Ok(());
         }
         if is_auth_enabled(&api).await? {
             api.auth_disable(REFRESH_TIMEOUT).await?;
         }
-        Ok(thing.delete_owner_record(&api).await?)
+        Ok(entity.delete_owner_record(&api).await?)
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {

@@ -1,5 +1,5 @@
-//! `etcd_client_certificate`: a certificate for a client, with its key in the state. Where ephemeral resources are to be had, those
-//! keep it out of there.
+//! `etcd_client_certificate`: a client certificate whose private key is stored in the state. The ephemeral resource of
+//! the same name keeps the key out of the state, if Terraform supports it.
 
 use std::sync::Arc;
 
@@ -35,7 +35,6 @@ pub struct ClientCertificateResource {
 }
 
 impl ClientCertificateResource {
-    /// The block, with what the provider was configured with.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -68,7 +67,7 @@ fn with_prior_certificate(prior: &Value, mut planned: Value) -> Value {
     for name in ISSUED_ATTRIBUTES {
         planned.set(name, prior.get(name).clone());
     }
-    // During a rotation, the authorities that clients must trust change with the cluster.
+    // During a rotation, the CAs that clients must trust change with the cluster.
     let trusted = planned
         .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
         .clone();
@@ -82,7 +81,8 @@ fn client_ca_certificate(block: &Value) -> &Value {
     block.get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
 }
 
-/// Whether the configuration asks for another certificate than the state has.
+/// Whether the plan needs a different certificate than the state has: there is no state, or `common_name`, `lifetime`
+/// or the client CA changes.
 fn needs_different_certificate(prior: &Value, planned: &Value) -> bool {
     let arguments = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()];
     prior.is_null()
@@ -90,7 +90,8 @@ fn needs_different_certificate(prior: &Value, planned: &Value) -> bool {
         || client_ca_certificate(prior) != client_ca_certificate(planned)
 }
 
-/// Whether the one of the state is to be followed by another.
+/// Whether a new certificate has to be issued at `now`: the plan needs a different one, or the stored one has expired
+/// or is within `renew_before` of its expiry.
 fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
     if needs_different_certificate(prior, planned) {
         return true;
@@ -101,11 +102,11 @@ fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool 
     let (Some(end), Ok(before)) = (end, model::renew_before(planned)) else {
         return true;
     };
-    // One that ends with its authority gains nothing by being issued again.
-    let authority = client_ca_certificate(planned)
+    // A certificate that expires with its CA gains nothing by being issued again.
+    let ca = client_ca_certificate(planned)
         .as_str()
         .and_then(|text| parse(text).ok());
-    let last = authority.is_some_and(|authority| end >= authority.not_after);
+    let last = ca.is_some_and(|ca| end >= ca.not_after);
     end <= now || (end - before <= now && !last)
 }
 
@@ -129,7 +130,8 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        // The plan reads no clock: Terraform repeats it at the apply, perhaps hours later, and wants the same result.
+        // The refresh decides, because the plan must not read the clock: Terraform repeats it at the apply, perhaps
+        // hours later, and expects the same result.
         let due = is_issuance_due(&request.state, &request.state, clock::now());
         ReadResponse {
             state: request.state,
@@ -171,7 +173,7 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn delete(&self, _context: &Context, _request: ApplyRequest) -> ApplyResponse {
-        // etcd has no list of revoked certificates: it stays good until its end.
+        // A delete revokes nothing: the certificate stays valid until it expires.
         ApplyResponse {
             state: Value::Null,
             private: Vec::new(),

@@ -7,7 +7,9 @@ use crate::core::topology::{AdvertisedUrlKind, Scheme, Topology};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
-/// Without a value in the configuration, an adopted cluster keeps its own, and any other cluster has none.
+/// Plans `advertise_to_clients`. If the configuration does not set it, an adopted cluster keeps its value and any other
+/// cluster has null. Refuses public addresses without TLS, and warns of private addresses in a cluster that spans
+/// networks.
 pub(super) fn plan(
     prior: &Value,
     planned: &mut Value,

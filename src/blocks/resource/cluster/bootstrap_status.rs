@@ -1,4 +1,5 @@
-//! Whether a cluster was founded. Its state may be from before: a create ends before its members start.
+//! Whether a cluster was bootstrapped. Its state may predate the bootstrap, since a create ends before the members
+//! start.
 
 use super::refusals::ClusterRefusal;
 use super::{ClusterResource, decode_without_cas};
@@ -13,7 +14,8 @@ use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 impl ClusterResource {
-    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    /// Whether the cluster was bootstrapped. If the state and the refresh leave that open and the plan depends on it,
+    /// the servers are queried. `None` if it stays unknown.
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match observed_bootstrapped(&self.connections, prior, CLUSTER.token()) {
             None if plan_depends_on_bootstrap(prior, planned) => {
@@ -24,11 +26,12 @@ impl ClusterResource {
                 };
                 before.query_bootstrapped(&self.connections).await
             }
-            seen => seen,
+            observed => observed,
         }
     }
 
-    /// Refuses a new cluster with the token of a lost one. It would have the same IDs, and neither clients nor old members could tell them apart.
+    /// Refuses a new cluster that has the token of a cluster whose data is lost. It would have the same IDs, and
+    /// neither clients nor old members could distinguish the two.
     pub(super) fn check_lost_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
         match prior.is_null() && is_all_data_lost(&self.connections, planned, CLUSTER.token()) {
             true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
@@ -37,7 +40,8 @@ impl ClusterResource {
     }
 }
 
-/// Whether a plan changes anything that hangs on whether the cluster is founded.
+/// Whether the plan changes an attribute whose handling depends on whether the cluster is bootstrapped, such as its
+/// name, token or servers.
 pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool {
     let changed = |name: &Field| prior.get(name) != planned.get(name);
     [
@@ -52,10 +56,11 @@ pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool 
     .any(changed)
 }
 
-/// Reads the state. `None` if there is none.
+/// Decodes the cluster in the prior state. `None` if there is no prior state.
 ///
 /// # Errors
-/// If the state can't be read. A cluster that is in it is never taken for a new one.
+///
+/// If the state can't be read, so that an existing cluster is never mistaken for a new one.
 pub(super) fn decode_prior_state(prior: &Value) -> Result<Option<PriorCluster>, Diagnostics> {
     if prior.is_null() {
         return Ok(None);

@@ -1,6 +1,6 @@
-//! The certificate authorities of a cluster, and how others take their place without cutting a link: first every member trusts
-//! both, then every certificate is issued by the new one, then the old one is forgotten. Each is a step of its own, planned when
-//! every server was seen to have done the one before.
+//! The CAs of a cluster, and their rotation without a broken connection. First every member trusts both the old and the
+//! new CA, then the new CA issues every certificate, then the old CA is dropped. Each step is planned once a refresh
+//! has observed that every server completed the previous one.
 
 use time::OffsetDateTime;
 
@@ -17,16 +17,17 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value, to_value};
 
-/// Members are being restarted to trust both.
+/// The value of `rotation` while the members are being restarted to trust both the old and the new CA.
 pub(super) const ROTATION_TRUSTING: &str = "trusting";
-/// All of them do.
+/// The value of `rotation` once all members trust both the old and the new CA.
 pub(super) const ROTATION_TRUSTED: &str = "trusted";
-/// Certificates are being issued by the new authority.
+/// The value of `rotation` while the members' certificates are being reissued by the new CA.
 pub(super) const ROTATION_ISSUING: &str = "issuing";
-/// All of them are.
+/// The value of `rotation` once all members' certificates come from the new CA.
 pub(super) const ROTATION_ISSUED: &str = "issued";
 
-/// Plans the authorities: none without TLS, the user's own, or those that the apply makes; and the next step of a rotation.
+/// Plans `certificate_authorities` and `rotation`: no CAs without TLS, the user's own CAs, or CAs that the apply
+/// generates, and the next step of a rotation.
 pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
     let tls = planned.get(CLUSTER.tls()).clone();
     if tls.known(TLS.enabled()) == Some(false) {
@@ -44,14 +45,14 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
             Value::String(certificate) => ca_without_rotation(normalize_whitespace(certificate).into(), Value::Null),
             _ => Value::Unknown,
         };
-        let authorities = CA_FIELDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
-        planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
+        let cas = CA_FIELDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
+        planned.set(CLUSTER.certificate_authorities(), Value::from_fields(cas));
         planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
     let ended = |kind| has_expired(before.get(kind), now);
     let rotation = match prior.known(CLUSTER.rotation()) {
-        // Members reject its certificates already, so there is nothing to wait for.
+        // Members reject the certificates of an expired CA already, so there is nothing to wait for.
         Some(ROTATION_TRUSTING)
             if CA_FIELDS
                 .iter()
@@ -62,7 +63,7 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
         rotation => rotation,
     };
     let asked = tls.get(TLS.ca_rotation()) != prior.get(CLUSTER.tls().ca_rotation());
-    let authorities = CA_FIELDS.map(|(kind, attribute)| {
+    let cas = CA_FIELDS.map(|(kind, attribute)| {
         let before = before.get(kind);
         let after = match rotation {
             None => {
@@ -83,8 +84,8 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
         };
         (kind, after)
     });
-    let begins = || authorities.iter().any(|(_, after)| !has_no_next_ca(after));
-    let restarts_all = authorities
+    let begins = || cas.iter().any(|(_, after)| !has_no_next_ca(after));
+    let restarts_all = cas
         .iter()
         .any(|(kind, after)| ended(*kind) && after != before.get(kind));
     let given = CA_FIELDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
@@ -103,30 +104,30 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
         None => (prior.known(CLUSTER.rotation()) == Some(ROTATION_ISSUED)).then_some(3),
     };
     diagnostics.extend(step.map(|step| Warning::CaRotationInProgress { step }.into()));
-    planned.set(CLUSTER.certificate_authorities(), Value::from_fields(authorities));
+    planned.set(CLUSTER.certificate_authorities(), Value::from_fields(cas));
     planned.set(CLUSTER.rotation(), rotation);
 }
 
-/// A state may have U+FFFD where the files of its authorities had carriage returns. No member can read such a certificate, so a rotation to it has
-/// not reached its second step.
+/// Repairs CA certificates in a state that have U+FFFD where their files had carriage returns. No member can read such
+/// a certificate, so a rotation to it is set back to its first step.
 pub(super) fn repair_damaged_pem(state: &mut Value) {
     for (kind, _) in CA_FIELDS {
         let mut all = state.get(CLUSTER.certificate_authorities()).clone();
-        let mut authority = all.get(kind).clone();
+        let mut ca = all.get(kind).clone();
         for text in [
             AUTHORITY.certificate(),
             AUTHORITY.trusted(),
             AUTHORITY.next_certificate(),
         ] {
-            let damaged = authority
+            let damaged = ca
                 .known(text)
                 .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
             if let Some(repaired) = damaged.map(normalize_whitespace) {
-                authority.set(text, repaired);
+                ca.set(text, repaired);
             }
         }
-        if authority != *all.get(kind) {
-            all.set(kind, authority);
+        if ca != *all.get(kind) {
+            all.set(kind, ca);
             state.set(CLUSTER.certificate_authorities(), all);
             if state.known(CLUSTER.rotation()) == Some(ROTATION_TRUSTED) {
                 state.set(CLUSTER.rotation(), ROTATION_TRUSTING);
@@ -145,7 +146,8 @@ fn ca_without_rotation(certificate: Value, private_key: Value) -> Value {
     })
 }
 
-/// The first step, if another authority is wanted than there is.
+/// Plans the first step of a rotation for the CA `before`, if the configuration gives a different certificate or
+/// requests a rotation. Otherwise returns the CA unchanged.
 fn begin_rotation_if_needed(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
     let mut after = before.clone();
     match given {
@@ -158,9 +160,9 @@ fn begin_rotation_if_needed(before: &Value, given_before: &Value, given: &Value,
                 trust_bundle(before.known(AUTHORITY.certificate()).unwrap_or_default(), certificate),
             );
         }
-        // Made by the cluster and kept; also where an import found the certificate alone.
+        // The cluster generated this CA and keeps it. That also holds if an import found only its certificate.
         Value::Null if given_before.is_null() && !asked => {}
-        // Made by the apply.
+        // The apply generates the new CA.
         _ => {
             after.set(AUTHORITY.next_certificate(), Value::Unknown);
             after.set(AUTHORITY.next_private_key(), Value::Unknown);
@@ -170,18 +172,17 @@ fn begin_rotation_if_needed(before: &Value, given_before: &Value, given: &Value,
     after
 }
 
-/// Whether no other authority takes its place.
-fn has_no_next_ca(authority: &Value) -> bool {
-    authority.get(AUTHORITY.next_certificate()).is_null()
+/// Whether a CA has no successor in `next_certificate`.
+fn has_no_next_ca(ca: &Value) -> bool {
+    ca.get(AUTHORITY.next_certificate()).is_null()
 }
 
-fn has_expired(authority: &Value, now: OffsetDateTime) -> bool {
-    authority
-        .known(AUTHORITY.certificate())
+fn has_expired(ca: &Value, now: OffsetDateTime) -> bool {
+    ca.known(AUTHORITY.certificate())
         .is_some_and(|certificate| are_all_expired(certificate, now))
 }
 
-/// All steps in one, for an authority that has ended.
+/// Replaces an expired CA with its planned successor immediately, instead of in three steps.
 fn rotate_in_one_step(after: Value) -> Value {
     match after.get(AUTHORITY.next_certificate()) {
         Value::Null => after,
@@ -190,7 +191,8 @@ fn rotate_in_one_step(after: Value) -> Value {
     }
 }
 
-/// Whether it is the same certificate, even if the text differs: a file may have comments or another end.
+/// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
+/// ending.
 fn is_same_certificate(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
     let one = count_certificates(given) < 2;
@@ -200,7 +202,7 @@ fn is_same_certificate(before: Option<&str>, given: &str) -> bool {
     })
 }
 
-/// The second step.
+/// The second step of a rotation: makes the next CA the issuing one. Both CAs stay trusted.
 fn promote_next_ca(before: &Value) -> Value {
     let mut after = before.clone();
     if !before.get(AUTHORITY.next_certificate()).is_null() {
@@ -218,14 +220,16 @@ fn promote_next_ca(before: &Value) -> Value {
     after
 }
 
-/// The text stays the same from the first step to the last one: etcd would have to be restarted for another.
+/// Concatenates the old and the new CA certificate. This text stays the same from the first step of a rotation to the
+/// last, since any change would restart etcd.
 fn trust_bundle(before: &str, after: &str) -> String {
     format!("{}\n{}\n", before.trim_end(), after.trim_end())
 }
 
-/// Makes what only the apply can make.
+/// Generates the CAs that the plan left unknown, and writes them into `planned`.
 ///
 /// # Errors
+///
 /// If there is no randomness, or a certificate can't be read.
 pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
     if planned.get(CLUSTER.certificate_authorities()).is_null() {
@@ -234,12 +238,12 @@ pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> R
     let peer = generate_ca_if_unknown(planned, CA_FIELDS[0], CaPurpose::Peers, name)?;
     let client = generate_ca_if_unknown(planned, CA_FIELDS[1], CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
-    let value = |authority: &CaModel| to_value(authority).map_err(|error| error.to_string());
-    let authorities = object!(AUTHORITIES {
+    let value = |ca: &CaModel| to_value(ca).map_err(|error| error.to_string());
+    let cas = object!(AUTHORITIES {
         peer: value(&peer)?,
         client: value(&client)?
     });
-    planned.set(CLUSTER.certificate_authorities(), authorities);
+    planned.set(CLUSTER.certificate_authorities(), cas);
     if planned.get(CLUSTER.rotation()).is_unknown() {
         planned.set(CLUSTER.rotation(), rotates.then_some(ROTATION_TRUSTING));
     }
@@ -354,9 +358,12 @@ mod tests {
         );
 
         second.set("rotation", ROTATION_ISSUED);
-        let mut said = Diagnostics::new();
-        plan_cas(&second, &mut second.clone(), &mut said);
-        assert!(said.iter().any(|one| one.detail.starts_with("Step 3 of 3")), "{said:?}");
+        let mut reported = Diagnostics::new();
+        plan_cas(&second, &mut second.clone(), &mut reported);
+        assert!(
+            reported.iter().any(|one| one.detail.starts_with("Step 3 of 3")),
+            "{reported:?}"
+        );
         let third = plan_with_trigger(&second, "2");
         assert!(third.get("rotation").is_null());
         assert_eq!(third.at_path(&peer).get("trusted").as_str(), Some(next.as_str()));
@@ -373,18 +380,12 @@ mod tests {
         );
         plan_cas(&before, &mut planned, &mut Diagnostics::new());
         assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_TRUSTING));
-        let authorities = planned.get("certificate_authorities");
+        let cas = planned.get("certificate_authorities");
+        assert_eq!(cas.at_path(&["client", "next_certificate"]).as_str(), Some("mine"));
         assert_eq!(
-            authorities.at_path(&["client", "next_certificate"]).as_str(),
-            Some("mine")
-        );
-        assert_eq!(
-            authorities.at_path(&["client", "trusted"]).as_str(),
+            cas.at_path(&["client", "trusted"]).as_str(),
             Some("c certificate\nmine\n")
         );
-        assert_eq!(
-            authorities.get("peer"),
-            before.at_path(&["certificate_authorities", "peer"])
-        );
+        assert_eq!(cas.get("peer"), before.at_path(&["certificate_authorities", "peer"]));
     }
 }

@@ -29,7 +29,8 @@ use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
-/// The diagnostics of a change. For the servers that leave, see [`cleanup_diagnostics`].
+/// The errors and warnings for the outcome of a cluster's create or update. For servers that are removed, see
+/// [`cleanup_diagnostics`].
 pub(super) fn reconcile_diagnostics(
     change: &ClusterBackend<'_>,
     done: &ClusterOutcome<BootstrapSnapshot>,
@@ -54,7 +55,7 @@ pub(super) fn reconcile_diagnostics(
             })
         }
         Some(
-            obstacle @ (ReconcileClusterError::NewPathClosed(_)
+            loop_error @ (ReconcileClusterError::NewPathClosed(_)
             | ReconcileClusterError::NotListeningOnNewAddress(_)
             | ReconcileClusterError::QuorumOnOldMachines(_)),
         ) => {
@@ -62,7 +63,7 @@ pub(super) fn reconcile_diagnostics(
                 .prior_cluster()
                 .map(|before| (&before.cluster.servers, &change.cluster.servers));
             diagnostics.extend(servers.and_then(|servers| {
-                address_change::address_change_refusal((Distribution::Etcd, cluster), obstacle, servers)
+                address_change::address_change_refusal((Distribution::Etcd, cluster), loop_error, servers)
             }));
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
@@ -79,8 +80,8 @@ pub(super) fn reconcile_diagnostics(
             diagnostics.extend(refusal);
         }
     }
-    if let Some(obstacle) = &done.error {
-        diagnostics = diagnostics.with_default_code(obstacle.into());
+    if let Some(loop_error) = &done.error {
+        diagnostics = diagnostics.with_default_code(loop_error.into());
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.preflight_report));
     for (name, message) in &done.failed_snapshot_uploads {
@@ -111,7 +112,7 @@ fn server_path(server: &str) -> Path {
 }
 
 fn server_not_written_warning(server: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
-    // A script that was sent before the connection was lost has run, or it has not.
+    // A script that was sent before the connection was lost may or may not have run.
     let may_have_been_written = matches!(cause, FailureCause::ConnectionLost);
     Warning::ServerNotWritten {
         server,
@@ -121,7 +122,8 @@ fn server_not_written_warning(server: &str, ServerFailure { cause, message }: &S
     .into()
 }
 
-/// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
+/// Each server's name with the token of the other cluster that it belongs to. `None` if any of the servers has a
+/// different or a further location error.
 fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<LocationError>>) -> Option<Vec<(&str, &str)>> {
     let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
         [LocationError::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
@@ -130,7 +132,8 @@ fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<LocationError>>) -> Option<
     each.collect()
 }
 
-/// One error for machines that are to come into a cluster, and have what another one of its name has left there.
+/// One error for all servers that are to be added to the cluster, but have the files of another cluster with the same
+/// name. `tokens` pairs each server with that cluster's token.
 fn other_cluster_files_error(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
     let mut detail = String::from("This step changed nothing on any server.\n\n");
     for (server, token) in tokens {
@@ -150,7 +153,7 @@ fn other_cluster_files_error(cluster: &ClusterName, tokens: &[(&str, &str)]) -> 
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
 }
 
-/// One error for the whole decision, with all servers that prevent it.
+/// The errors of a refused bootstrap: one for each server that prevents it, with all reasons of that server.
 fn bootstrap_errors(
     cluster: &ClusterName,
     servers: &BTreeMap<String, ServerModel>,
@@ -190,7 +193,8 @@ fn bootstrap_errors(
     diagnostics
 }
 
-/// One error for all servers that may not leave the map.
+/// One error for all servers that can't be removed from `servers`, with the steps to resolve it. `None` if no removal
+/// was refused.
 fn server_removal_error(
     before: &PriorCluster,
     now: &Topology,
@@ -250,12 +254,12 @@ fn server_removal_error(
     Some(error.with_default_code(Some(reason.into())))
 }
 
-/// The diagnostics for the servers that were to leave the cluster named `cluster`.
+/// The errors and warnings from the cleanup of the servers that are removed from the cluster named `cluster`.
 pub(super) fn cleanup_diagnostics<'a>(
     cluster: &str,
     left: impl IntoIterator<Item = &'a (String, CleanupOutcome)>,
 ) -> Diagnostics {
-    let said = left.into_iter().map(|(server, left)| match left {
+    let reported = left.into_iter().map(|(server, left)| match left {
         CleanupOutcome::Ran(found) => cleanup_report_diagnostics(server, found),
         CleanupOutcome::Unreachable(reason) => Diagnostic::from(Warning::ServerNotCleanedUp {
             cluster,
@@ -272,7 +276,7 @@ pub(super) fn cleanup_diagnostics<'a>(
         CleanupOutcome::Skipped(reason) => cleanup_skipped_error(server, reason).into(),
     });
     let mut diagnostics = Diagnostics::new();
-    said.for_each(|said| diagnostics.append(said));
+    reported.for_each(|reported| diagnostics.append(reported));
     diagnostics
 }
 

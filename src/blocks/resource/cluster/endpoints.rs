@@ -8,7 +8,8 @@ use crate::core::topology::{Address, Endpoint, NetworkName, Server, Topology};
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
-/// The servers that a client in this network reaches, or one outside of all, each with its address.
+/// The servers that a client in `network` can reach, each with the address that it uses. With `None`, the client is
+/// outside all of the cluster's networks.
 fn reachable_servers<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'t Server, Address)> {
     let address = |server: &'t Server| match network == Some(&server.network) {
         true => Some((server, server.private_address.into())),
@@ -17,7 +18,8 @@ fn reachable_servers<'t>(topology: &'t Topology, network: Option<&NetworkName>) 
     topology.servers().values().filter_map(address).collect()
 }
 
-/// Only those in the networks `near`, if every quorum includes one of them.
+/// The client URLs for a client in `network`. The list is limited to the servers in the networks `near`, if every
+/// quorum includes one of those servers.
 fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
     let mut servers = reachable_servers(topology, network);
     let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
@@ -32,7 +34,8 @@ fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value
     Value::List(servers.into_iter().map(url).collect())
 }
 
-/// A hosts file has no place for an address that is a name.
+/// The hosts file lines that map the members' stable names to addresses, for a client in `network`. A server whose
+/// address is a DNS name gets no line.
 fn hosts_file_lines(topology: &Topology, network: Option<&NetworkName>) -> Value {
     let line = |(server, address): (&Server, Address)| {
         Some(format!(
@@ -64,7 +67,7 @@ fn endpoints_value(topology: &Topology) -> Value {
     })
 }
 
-/// Sets both attributes. They are unknown while the topology is.
+/// Sets `endpoints` and `near_endpoints` in a plan or state. Both are unknown while the topology is unknown.
 pub(super) fn set_endpoint_attributes(block: &mut Value, topology: Option<&Topology>) {
     let networks = block.get(CLUSTER.leader_networks());
     let near = topology.filter(|_| networks.is_wholly_known()).map(|topology| {
@@ -102,9 +105,10 @@ mod tests {
             ("b1", server("b1", "10.0.0.2", "home.example.com")),
         ];
         let cluster = Value::object([("name", "main".into()), ("servers", Value::object(servers))]);
-        let mut said = Diagnostics::new();
-        let endpoints =
-            endpoints_value(&topology(&cluster, &Path::root(), &mut said).unwrap_or_else(|| panic!("{said:?}")));
+        let mut reported = Diagnostics::new();
+        let endpoints = endpoints_value(
+            &topology(&cluster, &Path::root(), &mut reported).unwrap_or_else(|| panic!("{reported:?}")),
+        );
         let texts = |list: &Value| {
             list.as_list()
                 .unwrap()

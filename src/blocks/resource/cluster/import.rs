@@ -1,4 +1,4 @@
-//! Import of a cluster that this provider made and that no state knows of any more.
+//! Imports a cluster from its servers, if no state has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ pub(super) fn identity_attributes() -> Vec<Attribute> {
     ]
 }
 
-/// The identity of a state. The servers are for the import only: they come and go.
+/// The resource identity of a cluster's state: only its name. `servers` is null, since it serves only the import and
+/// changes over time.
 pub(super) fn identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         name: state.get(CLUSTER.name()).clone(),
@@ -51,7 +52,8 @@ impl ClusterResource {
         state.set(CLUSTER.id(), given.cluster_name.as_str());
         state.set(CLUSTER.members(), plan::members_attribute(&topology));
         let is_adopted = given.adopted_from.is_some();
-        // A running cluster was founded, wherever its data is. For the rest, the read that follows looks at the servers.
+        // A running cluster was bootstrapped, wherever its data is. For any other cluster, the read that follows checks
+        // the servers.
         state.set(
             CLUSTER.founding(),
             if is_adopted { BOOTSTRAPPED.into() } else { Value::Null },
@@ -66,7 +68,8 @@ impl ClusterResource {
     }
 }
 
-/// Warns of what the members of a cluster that was made by other means do not keep.
+/// The warnings for the import of a cluster that the provider did not create: options that differ or are dropped,
+/// certificate names that are lost, and client URLs that change.
 fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
     let names = sorted_union(&found.members, |member| &member.lost_certificate_names);
     let options = sorted_union(&found.members, |member| &member.dropped_options);
@@ -105,7 +108,7 @@ fn differing_option_lines(members: &BTreeMap<String, ImportedMember>) -> Vec<Str
     lines
 }
 
-/// Sorted, and each once.
+/// The strings that `list` returns for any of the members, sorted and without duplicates.
 fn sorted_union(members: &BTreeMap<String, ImportedMember>, list: fn(&ImportedMember) -> &Vec<String>) -> Vec<&str> {
     let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
     all.into_iter().collect()

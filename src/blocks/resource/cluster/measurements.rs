@@ -1,4 +1,5 @@
-//! The preflight's measurements between servers, and the values derived from them: etcd's timing, and addresses that the configuration lacks.
+//! The preflight's measurements between servers, and the values derived from them: etcd's timing, and addresses that
+//! the configuration lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::plugin::value::{Number, Value};
 
 const TIMING_ATTRIBUTES: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
 
-/// Plans `measured`, `unconfigured_source_addresses` and the timing: unknown as far as a preflight will tell.
+/// Plans `measured`, `unconfigured_source_addresses`, `heartbeat_interval` and `election_timeout`. The values that the
+/// apply's preflight will determine stay unknown.
 pub(super) fn plan_measurements(
     prior: &Value,
     planned: &mut Value,
@@ -38,7 +40,8 @@ pub(super) fn plan_measurements(
             let pairs = still_valid_pairs(prior, topology);
             let before = prior.known(CLUSTER.measured().links()).unwrap_or_default();
             if pairs == before {
-                // As it is, to the last digit; but an address may have been given meanwhile.
+                // `measured` stays exactly as it is. The source addresses may change, since the configuration may have
+                // gained one of them.
                 let sources = if pairs.is_empty() {
                     Value::Null
                 } else {
@@ -87,20 +90,21 @@ pub(super) fn plan_measurements(
     }
 }
 
-/// The timing for what the configuration leaves open. It stays as it is, unless it may follow from a short timeout that is no longer configured.
+/// The values for `heartbeat_interval` and `election_timeout` where the configuration does not set them. The state's
+/// timing is kept, unless it may follow from a short timeout that is no longer configured.
 fn timing_for_unset_attributes(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTiming {
     let rule = RaftTiming::for_round_trip(longest.unwrap_or(0.0));
     let Some(before) = prior_timing(prior) else {
         return timing::ETCD_DEFAULT_TIMING;
     };
     // An adopted cluster has its own timing.
-    let least = match prior.get(CLUSTER.adopted_from()).is_null() {
+    let min = match prior.get(CLUSTER.adopted_from()).is_null() {
         true => timing::ETCD_DEFAULT_TIMING.election_timeout_ms,
         false => timing::MIN_ELECTION_TIMEOUT_MS,
     };
     let timeout_changes = match config.known(CLUSTER.election_timeout()) {
         Some(chosen) => chosen != i64::from(before.election_timeout_ms),
-        None => before.election_timeout_ms < least,
+        None => before.election_timeout_ms < min,
     };
     if timeout_changes {
         before.max_per_field(rule)
@@ -109,12 +113,13 @@ fn timing_for_unset_attributes(prior: &Value, config: &Value, longest: Option<f6
     }
 }
 
-/// `longest` is the longest round trip in ms, if any was measured.
+/// A warning if the configured `election_timeout` is too short for the longest measured round trip, or below the
+/// minimum.
 fn short_timeout_warning(config: &Value, longest_round_trip_ms: Option<f64>) -> Option<Diagnostic> {
     let configured_ms = config.known(CLUSTER.election_timeout())?;
-    let least = (10.0 * longest_round_trip_ms.unwrap_or(0.0)).max(timing::MIN_ELECTION_TIMEOUT_MS.into());
+    let min = (10.0 * longest_round_trip_ms.unwrap_or(0.0)).max(timing::MIN_ELECTION_TIMEOUT_MS.into());
     let advised_ms = RaftTiming::for_round_trip(longest_round_trip_ms.unwrap_or(0.0)).election_timeout_ms;
-    let is_short = f64::from(u32::try_from(configured_ms).ok()?) < least && configured_ms < i64::from(advised_ms);
+    let is_short = f64::from(u32::try_from(configured_ms).ok()?) < min && configured_ms < i64::from(advised_ms);
     is_short.then(|| {
         Warning::ElectionTimeoutShort {
             longest_round_trip_ms,
@@ -125,8 +130,8 @@ fn short_timeout_warning(config: &Value, longest_round_trip_ms: Option<f64>) -> 
     })
 }
 
-/// `measured` of a plan that only adds servers: the old pairs keep their places, and each new pair is one unknown element. Terraform would print
-/// every old value of a list that is unknown as a whole.
+/// The planned `measured` if the plan only adds servers, and else `None`. The old pairs keep their positions, and each
+/// new pair is one unknown element, since Terraform would print every old value of a list that is unknown as a whole.
 fn plan_measured_for_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
     let old = prior.known(CLUSTER.servers())?;
     let kept = still_valid_pairs(prior, topology);
@@ -145,7 +150,7 @@ fn plan_measured_for_growth(prior: &Value, topology: &Topology, fresh: &BTreeSet
     Some(measured)
 }
 
-/// The directed pairs with a server that the state does not have.
+/// The directed pairs of servers in which at least one server is not in the prior state.
 fn new_pairs<'t>(prior: &Value, topology: &'t Topology) -> impl Iterator<Item = (&'t str, &'t str)> {
     let is_new = |name: &str| prior.get(CLUSTER.servers()).entry(name).is_null();
     let names = || topology.servers().keys().map(|name| name.as_str());
@@ -165,7 +170,8 @@ fn prior_timing(prior: &Value) -> Option<RaftTiming> {
     })
 }
 
-/// Sets what the configuration leaves open.
+/// Sets `heartbeat_interval` and `election_timeout` in the plan: to the configured values, and to `computed` where the
+/// configuration has none.
 fn set_timing(planned: &mut Value, computed: RaftTiming, config: &Value) {
     let values = TIMING_ATTRIBUTES.map(|name| config.get(name));
     if values.iter().any(|value| value.is_unknown()) {
@@ -182,7 +188,7 @@ fn set_timing(planned: &mut Value, computed: RaftTiming, config: &Value) {
     planned.set(CLUSTER.election_timeout(), i64::from(timing.election_timeout_ms));
 }
 
-/// The networks that the state doesn't have; `None` while they are not known.
+/// The planned networks that the prior state does not have. `None` while a planned server's network is unknown.
 fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let networks = |block: &Value| -> Option<BTreeSet<String>> {
         let servers = block.known(CLUSTER.servers())?.values();
@@ -194,7 +200,7 @@ fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     Some(networks(planned)?.difference(&before).cloned().collect())
 }
 
-/// The measured pairs of the state that are as they were.
+/// The measured pairs of the prior state whose servers still exist in `topology`, and still dial the same address.
 fn still_valid_pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
     let pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
     let is_unchanged = |pair: &&Value| {
@@ -228,7 +234,8 @@ fn set_measured_attributes(block: &mut Value, pairs: Vec<Value>, topology: &Topo
     set_majority_round_trips(block, topology);
 }
 
-/// Derives `measured.majority_round_trip_ms`. A server has none if one of its pairs was not measured, as in an imported cluster.
+/// Derives `measured.majority_round_trip_ms`, each server's round trip to a majority, from the measured pairs. A server
+/// gets no entry if one of its pairs was not measured, as in an imported cluster.
 pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
     let (Some(pairs), servers) = (round_trips_ms(block), topology.servers()) else {
         return;
@@ -239,7 +246,7 @@ pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
         both.into_iter().flatten().map(|ms| ms.round() as u32).max()
     };
     let each = servers.values().filter_map(|own| {
-        // No preflight measures the way through a relay, and the relay itself is nearer.
+        // No preflight measures the path through a relay, and the relay itself is nearer.
         let is_relayed = |other: &Server| own.outbound_only && other.outbound_only && own.network != other.network;
         let others = servers
             .values()
@@ -251,7 +258,7 @@ pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
     block.set(CLUSTER.measured().majority_round_trip_ms(), Value::Map(each.collect()));
 }
 
-/// The longest round trip between two servers, as the state has it.
+/// The longest round trip between two servers that the state's `measured` records. `None` if nothing was measured.
 pub(super) fn longest_round_trip(state: &Value) -> Option<Duration> {
     let ms = max_round_trip_ms(state.known(CLUSTER.measured().links())?)?;
     Duration::try_from_secs_f64(ms / 1000.0).ok()
@@ -269,7 +276,8 @@ fn pair_round_trip_ms(pair: &Value) -> Option<f64> {
     }
 }
 
-/// Has other blocks know what a state, or a plan, says of the round trips. A plan that does not know them yet changes nothing.
+/// Records the round trips and the leader preference of a state or plan in the cluster's session, for other blocks to
+/// use. Does nothing while the round trips are unknown.
 pub(super) fn record_in_session(connections: &Connections, state: &Value) {
     let Some((pairs, token)) = round_trips_ms(state).zip(state.known(CLUSTER.token())) else {
         return;
@@ -283,7 +291,7 @@ pub(super) fn record_in_session(connections: &Connections, state: &Value) {
     }
 }
 
-/// In ms, by who dials whom.
+/// The round trips in the state's `measured`, in ms, by the names of the dialing and the dialed server.
 fn round_trips_ms(state: &Value) -> Option<BTreeMap<(String, String), f64>> {
     let pairs = state.known(CLUSTER.measured().links())?;
     let each = pairs.iter().filter_map(|pair| {
@@ -309,7 +317,7 @@ fn unconfigured_source_addresses(pairs: &[Value], topology: &Topology) -> Value 
             let mut own = server.egress_addresses.clone();
             own.push(server.private_address);
             own.extend(server.public_ip());
-            // The address behind a name changes, so no list has it.
+            // The address behind a DNS name changes, so it is not recorded.
             server.public_dns_name().is_some() || own.iter().any(|address| address.to_canonical().to_string() == source)
         });
         if !known {
@@ -336,7 +344,8 @@ fn unmeasured_pair_value(topology: &Topology, (from, to): (&str, &str)) -> Value
     })
 }
 
-/// Puts what was found into the state, and the timing that follows where the plan left it open.
+/// Writes the preflight's measurements into `state`, and derives the timing attributes that the plan left unknown.
+/// Returns a warning if the election timeout is too short.
 pub(super) fn write_preflight_results(
     state: &mut Value,
     prior: &Value,
@@ -352,7 +361,7 @@ pub(super) fn write_preflight_results(
         .known(CLUSTER.measured().links())
         .is_some_and(|links| links.iter().any(Value::is_unknown))
     {
-        // The plan of a growth has promised the old pairs as they are, and an element for each new one.
+        // A plan that adds servers has promised the old pairs unchanged, and one element for each new pair.
         let new = new_pairs(prior, topology);
         all.extend(new.map(|ends| {
             measured(ends)

@@ -1,5 +1,5 @@
-//! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file and, when it is new, leaves a
-//! founding permit on each.
+//! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file.
+//! For a new cluster, it also leaves a bootstrap permit on each server.
 
 mod advertise_to_clients;
 mod bootstrap_status;
@@ -77,12 +77,12 @@ pub struct ClusterResource {
 }
 
 impl ClusterResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
-    /// Makes the new cluster of a recovery or a rollback. Returns the revision that it has at least, and puts its first server into `state`.
+    /// Runs a planned recovery or rollback, which makes a new cluster. Returns a lower bound for that cluster's
+    /// revision. A rollback also records its first server as the initial member in `state`.
     async fn recover_or_roll_back(
         &self,
         (before, private_state): (&PriorCluster, &ClusterPrivateState),
@@ -90,7 +90,7 @@ impl ClusterResource {
         (target, state): (rollback::NewCluster<'_>, &mut Value),
         connect_timeout: Duration,
     ) -> (i64, Diagnostics) {
-        // The authorities are there still, and the members let in whom they let in before.
+        // The old cluster's CAs still exist, and its members accept the same clients as before.
         let old = RecoveryBackend {
             connections: &self.connections,
             prior_cluster: &before.cluster,
@@ -115,7 +115,8 @@ impl ClusterResource {
         }
     }
 
-    /// A create or an update. Refused before anything was written, it leaves the state as it was.
+    /// Applies the plan of a create or an update. If it is refused before anything was written to a server, the prior
+    /// state is returned.
     async fn create_or_update(&self, request: ApplyRequest, connect_timeout: Duration) -> ApplyResponse {
         let ApplyRequest {
             prior,
@@ -160,7 +161,7 @@ impl ClusterResource {
             }
         };
         let moved = servers_with_new_peer_port(&prior, &state);
-        let establishing = || {
+        let new_backend = || {
             let previous = before.as_ref().map(|before| ClusterCleanup {
                 connections: &self.connections,
                 prior: before,
@@ -178,7 +179,7 @@ impl ClusterResource {
                 )
             })
         };
-        let (backend, trial) = match (establishing(), establishing()) {
+        let (backend, trial) = match (new_backend(), new_backend()) {
             (Ok(backend), Ok(trial)) => (backend, trial),
             (Err(diagnostic), _) | (_, Err(diagnostic)) => {
                 diagnostics.push(diagnostic);
@@ -192,11 +193,11 @@ impl ClusterResource {
             .unwrap_or_default();
         let mut raised_revision = known.raised_revision;
         if let (Some(recovery), Some(before)) = (&recovery, &before) {
-            // There is no way back from a recovery. So servers that come with it are tried out first.
+            // A recovery can't be undone, so the servers that it adds get their preflight checks first.
             if !fresh.is_empty() {
-                let verdict = trial.preflight_new_servers().await;
-                if verdict.has_errors() {
-                    diagnostics.append(preflight::diagnostics(&cluster.name, &verdict));
+                let report = trial.preflight_new_servers().await;
+                if report.has_errors() {
+                    diagnostics.append(preflight::diagnostics(&cluster.name, &report));
                 }
             }
             if !diagnostics.has_errors() {
@@ -218,34 +219,34 @@ impl ClusterResource {
             }
         }
         let session = self.connections.session(cluster.token());
-        let established = reconcile_cluster(
+        let outcome = reconcile_cluster(
             &backend,
             &session,
             &backend.cluster_change(recovery.is_some()),
             connect_timeout,
         )
         .await;
-        let of_change = diagnostics::reconcile_diagnostics(&backend, &established);
+        let of_change = diagnostics::reconcile_diagnostics(&backend, &outcome);
         diagnostics.append(shrinking::add_voter_count_to_errors(
             of_change,
             &session,
             cluster.servers.len(),
         ));
-        for name in established.unreachable_servers.keys() {
+        for name in outcome.unreachable_servers.keys() {
             session
                 .once_per_run
                 .should_report(&model::skipped_write_warning_key(name));
         }
-        if !established.wrote_to_servers {
+        if !outcome.wrote_to_servers {
             if let Some(recovery) = &recovery {
                 diagnostics.push(recovery::recovery_done_warning(&cluster.name, recovery, false));
             }
             return refused(diagnostics);
         }
         backend
-            .close_removed_servers_links(&servers_still_in_cluster(&established.cleanup_outcomes))
+            .close_removed_servers_links(&servers_still_in_cluster(&outcome.cleanup_outcomes))
             .await;
-        let found = &established.preflight_measurements;
+        let found = &outcome.preflight_measurements;
         diagnostics.append(measurements::write_preflight_results(
             &mut state, &prior, found, &topology, &config,
         ));
@@ -254,32 +255,35 @@ impl ClusterResource {
             session.measurements.record_max_round_trip(longest);
         }
         if state.get(CLUSTER.restored()).is_unknown() {
-            let restored = established.bootstrap_snapshot.as_ref();
+            let restored = outcome.bootstrap_snapshot.as_ref();
             let restored = restored.map_or(Value::Null, |snapshot| {
                 restore::restored_value(snapshot.snapshot_info())
             });
             state.set(CLUSTER.restored(), restored);
         }
         if state.get(CLUSTER.founders()).is_unknown() {
-            let founders = match &established.initial_members {
-                Some(founders) => Value::List(founders.iter().map(|name| name.as_str().into()).collect()),
+            let initial_members = match &outcome.initial_members {
+                Some(initial_members) => Value::List(initial_members.iter().map(|name| name.as_str().into()).collect()),
                 None => prior.get(CLUSTER.founders()).clone(),
             };
-            state.set(CLUSTER.founders(), founders);
+            state.set(CLUSTER.founders(), initial_members);
         }
-        if established.needs_new_permits {
+        if outcome.needs_new_permits {
             state.set(CLUSTER.founding(), NEEDS_NEW_PERMITS);
         } else if state.get(CLUSTER.founding()).is_unknown() {
-            let founded = established.is_bootstrapped;
-            state.set(CLUSTER.founding(), if founded { BOOTSTRAPPED } else { PERMITS_ISSUED });
+            let bootstrapped = outcome.is_bootstrapped;
+            state.set(
+                CLUSTER.founding(),
+                if bootstrapped { BOOTSTRAPPED } else { PERMITS_ISSUED },
+            );
         }
-        // The user has declared the lost servers gone, and needs no command to clear them.
+        // The user has declared the lost servers gone, and needs no command to clean them up.
         let is_lost = |name: &String| {
             recovery
                 .as_ref()
                 .is_some_and(|recovery| recovery.lost_servers.contains(name))
         };
-        let left = established.cleanup_outcomes.iter();
+        let left = outcome.cleanup_outcomes.iter();
         let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, CleanupOutcome::Unreachable(_))));
         diagnostics.append(diagnostics::cleanup_diagnostics(&cluster.name, left));
         if let Some(recovery) = &recovery {
@@ -290,17 +294,17 @@ impl ClusterResource {
             ));
         }
         if !prior.is_null() {
-            let failed = established.failed_writes.keys().cloned().collect();
+            let failed = outcome.failed_writes.keys().cloned().collect();
             partial_update::restore_prior_entries(
                 &mut state,
                 &prior,
                 &[CLUSTER.members()],
                 &failed,
-                &servers_still_in_cluster(&established.cleanup_outcomes),
+                &servers_still_in_cluster(&outcome.cleanup_outcomes),
             );
         }
         let mut private =
-            ClusterPrivateState::with_unwritten_servers(established.unreachable_servers.into_keys().collect());
+            ClusterPrivateState::with_unwritten_servers(outcome.unreachable_servers.into_keys().collect());
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.raised_revision =
             raised_revision.or_else(|| restore::initial_revision(if prior.is_null() { &state } else { &prior }));
@@ -319,7 +323,8 @@ impl ClusterResource {
     }
 }
 
-/// The plan with everything that only the create can know.
+/// Fills in the planned values that only the apply can generate: the token, which is also set in `cluster`, the CAs,
+/// and the time of an empty bootstrap.
 fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
     if cluster.token.is_none() {
         cluster.token = Some(random_hex_token()?);
@@ -332,7 +337,8 @@ fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Res
     Ok(planned)
 }
 
-/// The cluster without its authorities: nothing on the servers depends on them here.
+/// Decodes a plan or state into the cluster's model, without its CAs. Nothing that this resource writes to the servers
+/// depends on them.
 fn decode_without_cas(block: &Value) -> Result<ClusterModel, ConversionError> {
     let mut block = block.unknown_as_null();
     block.set(CLUSTER.certificate_authorities(), Value::Null);
@@ -416,15 +422,15 @@ impl Resource for ClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.planned);
         cluster_destroy_notes::record_created(&request.planned);
-        self.create_or_update(request, within).await
+        self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {

@@ -1,4 +1,5 @@
-//! Compares the token and the CAs of a plan with those that the refresh has found on the servers.
+//! Detects an outdated state: compares the token and the CAs of a plan with those that the refresh found on the
+//! servers.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ fn trusted_cas(block: &Value) -> BTreeSet<String> {
 
 pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let session = connections.session(prior.known(CLUSTER.token())?);
-    // The refresh has looked at the previous address of a server that moves.
+    // For a server that moves, the refresh observed the previous address.
     let (mut shown, moved) = (
         session.observations.tokens_and_cas(),
         servers_needing_preflight(prior, planned).unwrap_or_default(),

@@ -6,7 +6,8 @@ use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// It needs no topology, since the address of a new machine is unknown in the plan.
+/// A warning if the plan makes members without TLS listen on a new public address or port. It does not use the
+/// topology, since the address of a new machine is unknown in the plan.
 pub(super) fn opened_ports_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let public_port =
         |server: &Value| (!server.get(SERVER.public_address()).is_null()).then(|| server.known(SERVER.peer_port()));

@@ -21,7 +21,7 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// The computed `members` for a topology: each server's view.
+/// The computed attribute `members`: for each server, its URLs and the addresses that it uses for its peers.
 pub fn members_attribute(topology: &Topology) -> Value {
     let members = topology
         .servers()
@@ -45,13 +45,14 @@ fn server_view_value(topology: &Topology, server: &ServerName) -> Value {
     })
 }
 
-/// The addresses that a server uses for others, in one line: a plan has as many lines as the cluster has servers.
+/// Formats the addresses that a server uses for its peers as one line, so that a plan has only one such line for each
+/// server.
 pub fn format_peer_addresses(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> String {
     let each = addresses.into_iter().map(|(name, address)| format!("{name} {address}"));
     each.collect::<Vec<_>>().join(", ")
 }
 
-/// State of schema version 0 has only `addresses`, and no `peers`.
+/// Upgrades a state of schema version 0: adds `peers` to each element of `members`, derived from its `addresses`.
 pub fn upgrade_v0_state(mut state: Json) -> Json {
     let members = state.get_mut("members").and_then(Json::as_object_mut);
     for member in members.into_iter().flat_map(|members| members.values_mut()) {
@@ -67,12 +68,13 @@ pub fn upgrade_v0_state(mut state: Json) -> Json {
     state
 }
 
-/// Refines the plan of a cluster. `founded` is whether it is known to be founded.
+/// Computes the planned attributes of a cluster, with their warnings and errors. `bootstrapped` is `None` if it is not
+/// known whether the cluster was bootstrapped.
 pub fn plan_attributes(
     prior: &Value,
     mut planned: Value,
     config: &Value,
-    founded: Option<bool>,
+    bootstrapped: Option<bool>,
 ) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if planned.get(CLUSTER.domain()).is_unknown() {
@@ -129,7 +131,7 @@ pub fn plan_attributes(
         topology.as_ref(),
     ));
     cas::plan_cas(prior, &mut planned, &mut diagnostics);
-    plan_bootstrap_attributes(prior, &mut planned, founded, &mut diagnostics);
+    plan_bootstrap_attributes(prior, &mut planned, bootstrapped, &mut diagnostics);
     measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
     if let Some(diagnostic) = validate_timing(config) {
         diagnostics.push(diagnostic);
@@ -137,7 +139,12 @@ pub fn plan_attributes(
     (planned, diagnostics)
 }
 
-fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnostics: &mut Diagnostics) {
+fn plan_bootstrap_attributes(
+    prior: &Value,
+    planned: &mut Value,
+    bootstrapped: Option<bool>,
+    diagnostics: &mut Diagnostics,
+) {
     let servers = planned.known(CLUSTER.servers());
     let names = servers.map(|servers| {
         servers
@@ -158,8 +165,8 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
     let after = planned
         .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
-    // If in doubt, treat the cluster as founded.
-    if founded != Some(false) {
+    // If in doubt, treat the cluster as bootstrapped.
+    if bootstrapped != Some(false) {
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
         if let (Some(old_servers), Some(after)) = (&old_servers, &after)
             && !old_servers.iter().any(|name| after.contains(name))
@@ -175,8 +182,9 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
             );
         }
     }
-    if founded != Some(true) && old_servers != after {
-        // Whether it was founded by now, and permits are issued for others, only its servers know.
+    if bootstrapped != Some(true) && old_servers != after {
+        // Only the servers show whether the cluster has been bootstrapped since, or gets permits for other initial
+        // members.
         planned.set(CLUSTER.founders(), Value::Unknown);
         planned.set(CLUSTER.founding(), Value::Unknown);
     } else {
@@ -193,11 +201,12 @@ fn plan_bootstrap_attributes(prior: &Value, planned: &mut Value, founded: Option
     }
 }
 
-/// A change of the cluster's identity may record that it is founded. Terraform plans again at apply, in a process that has not refreshed. So values
-/// that this process may not see stay unknown.
-pub fn leave_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, founded: Option<bool>) {
+/// Makes the attribute `founding` unknown if this plan has learned of a bootstrap that the state does not record, and
+/// depends on it. Terraform plans again at the apply, in a process that has not refreshed and may not see the
+/// bootstrap.
+pub fn leave_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, bootstrapped: Option<bool>) {
     let before = prior.known(CLUSTER.founding());
-    if founded == Some(true)
+    if bootstrapped == Some(true)
         && before.is_some_and(|before| before != BOOTSTRAPPED)
         && super::bootstrap_status::plan_depends_on_bootstrap(prior, planned)
     {
@@ -205,13 +214,13 @@ pub fn leave_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, founded
     }
 }
 
-/// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data. One that is `lost` may get
-/// another token.
+/// Refuses a change of the cluster's name, token, domain or `tls.enabled`, which would bootstrap a new cluster on
+/// servers with the old cluster's data. The token may change in a recovery, or if the cluster's data is `lost`.
 pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
     let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
-    // A recovery takes another token.
+    // A recovery changes the token.
     let recovers = recovery::pending_recovery(prior, planned).is_some();
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
@@ -228,17 +237,18 @@ pub(super) fn check_identity_unchanged(prior: &Value, planned: &Value, lost: boo
     attributes.into_iter().map(refuse).collect()
 }
 
-/// etcd refuses to start with an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
+/// An error if etcd would reject the configured `heartbeat_interval` or `election_timeout`. etcd refuses to start with
+/// an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
 pub fn validate_timing(config: &Value) -> Option<Diagnostic> {
     let longest = i64::from(timing::MAX_ELECTION_TIMEOUT_MS);
     let beats = i64::from(timing::MIN_HEARTBEATS_PER_ELECTION);
-    // Where one is left open it follows the other, as far as etcd starts with it.
+    // An unset attribute follows from the other one, within the limits that etcd accepts.
     let (heartbeat, election) = match (
         config.get(CLUSTER.heartbeat_interval()),
         config.get(CLUSTER.election_timeout()),
     ) {
         (Value::Null, Value::Null) => return None,
-        // Terraform's numbers may be fractions, or larger than any that is counted here.
+        // Terraform's numbers may be fractions, or too large for `i64`.
         (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
             return Some(invalid_milliseconds_error(
                 CLUSTER.heartbeat_interval(),
@@ -264,9 +274,9 @@ pub fn validate_timing(config: &Value) -> Option<Diagnostic> {
         );
         (CLUSTER.heartbeat_interval(), text)
     } else if election < beats * heartbeat {
-        let least = beats * heartbeat;
+        let min = beats * heartbeat;
         let text = format!(
-            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires at least {least}. A good value is ten times the \
+            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires at least {min}. A good value is ten times the \
              longest round trip between members."
         );
         (CLUSTER.election_timeout(), text)
@@ -286,8 +296,9 @@ fn invalid_milliseconds_error(attribute: Field<i64>, longest: i64) -> Diagnostic
     Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }
 
-/// The changed attributes that need a new cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
-/// Another token is a recovery's to give.
+/// The changed attributes that force a replacement of the cluster: `tls.enabled`, and `token` unless the plan
+/// `recovers` the cluster. Peer URLs contain the scheme and are the members' identity, so TLS can't be switched on an
+/// existing cluster.
 pub(super) fn paths_requiring_replacement(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
     let enabled = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let mut paths = Vec::new();
@@ -336,18 +347,18 @@ mod tests {
                 ("adopted_from", Value::Null),
             ])
         };
-        let planned = |after: Value, founded| {
+        let planned = |after: Value, bootstrapped| {
             let (before, mut after) = (cluster("main", &["a", "b"]), after);
             let mut diagnostics = Diagnostics::new();
-            plan_bootstrap_attributes(&before, &mut after, founded, &mut diagnostics);
-            leave_bootstrap_phase_unknown(&before, &mut after, founded);
+            plan_bootstrap_attributes(&before, &mut after, bootstrapped, &mut diagnostics);
+            leave_bootstrap_phase_unknown(&before, &mut after, bootstrapped);
             (after.get("founding").clone(), diagnostics.has_errors())
         };
         let same = || cluster("main", &["a", "b"]);
         let grown = || cluster("main", &["a", "b", "c"]);
-        for founded in [Some(true), Some(false), None] {
+        for bootstrapped in [Some(true), Some(false), None] {
             assert_eq!(
-                planned(same(), founded),
+                planned(same(), bootstrapped),
                 (PERMITS_ISSUED.into(), false),
                 "nothing changes"
             );

@@ -1,4 +1,5 @@
-//! The steps of a cluster's plan: its intent, its values, the checks that apply to that intent, and the notes for the plans that follow.
+//! The steps of a cluster's plan: its intent, its values, the checks that apply to that intent, and the notes for the
+//! plans that follow.
 
 use std::future::ready;
 
@@ -35,15 +36,16 @@ const ALL_INTENTS: &[RunIntent] = &[
     Destroy,
 ];
 const BOOTSTRAPPED_INTENTS: &[RunIntent] = &[UpdateExisting, Adopt, Recover, RollBack, MayReplaceLostCluster];
-/// A rollback needs none of the members' data.
+/// The intents under which the members keep their data. A rollback is not among them: it needs none of the members'
+/// data.
 const INTENTS_THAT_KEEP_DATA: &[RunIntent] = &[UpdateExisting, Adopt, Recover, MayReplaceLostCluster];
 const NEW_CLUSTER_INTENTS: &[RunIntent] = &[Bootstrap, Restore];
 
-/// A plan whose values are final.
+/// A cluster's plan after all its values are set, as the checks get it.
 struct FinalPlan<'a> {
     intent: RunIntent,
     prior: &'a Value,
-    /// The state, with what this run knows of the founding.
+    /// The prior state, updated with what this run knows about whether the cluster was bootstrapped.
     prior_with_bootstrap_status: &'a Value,
     planned: &'a Value,
 }
@@ -51,11 +53,11 @@ struct FinalPlan<'a> {
 impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
         let (prior, config) = (&request.prior, &request.config);
-        let founded = self.is_bootstrapped_for_plan(prior, &request.planned).await;
-        let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior, founded);
-        let intent = self.decide_intent(prior, &request.planned, founded);
+        let bootstrapped = self.is_bootstrapped_for_plan(prior, &request.planned).await;
+        let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior, bootstrapped);
+        let intent = self.decide_intent(prior, &request.planned, bootstrapped);
 
-        let (mut planned, mut of_values) = plan::plan_attributes(prior, request.planned, config, founded);
+        let (mut planned, mut of_values) = plan::plan_attributes(prior, request.planned, config, bootstrapped);
         let (mut snapshot, starts_over) = restore::plan_restore(
             &self.connections,
             intent,
@@ -77,7 +79,7 @@ impl ClusterResource {
             }
         }
         if recovery.is_none() {
-            plan::leave_bootstrap_phase_unknown(prior, &mut planned, founded);
+            plan::leave_bootstrap_phase_unknown(prior, &mut planned, bootstrapped);
         }
         let mut requires_replace = plan::paths_requiring_replacement(prior, &planned, config, recovery.is_some());
         requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
@@ -88,7 +90,7 @@ impl ClusterResource {
             prior_with_bootstrap_status,
             planned: &planned,
         };
-        // Of two plans that conflict, the later one finds the other's note while it writes its own.
+        // Of two conflicting plans, the later one finds the earlier one's note while it writes its own.
         let conflicts = rebootstrap::plan_create_or_keep(
             &self.connections,
             rebootstrap::ETCD_RESOURCE_TYPES,
@@ -108,7 +110,7 @@ impl ClusterResource {
         }
     }
 
-    fn decide_intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> RunIntent {
+    fn decide_intent(&self, prior: &Value, planned: &Value, bootstrapped: Option<bool>) -> RunIntent {
         let recovery = recovery::pending_recovery(prior, planned);
         let asked = RequestedOperations {
             destroy: terraform_command::is_destroy(),
@@ -120,7 +122,7 @@ impl ClusterResource {
             let shown = self.connections.session(token).observations.tokens_and_cas();
             !shown.is_empty() && shown.values().all(|server| server.token.is_none())
         };
-        let cluster = if founded == Some(false) {
+        let cluster = if bootstrapped == Some(false) {
             ClusterExistence::NotBootstrapped
         } else if is_all_data_lost(&self.connections, prior, CLUSTER.token()) {
             ClusterExistence::DataLost
@@ -136,7 +138,8 @@ impl ClusterResource {
         RunIntent::decide(asked, cluster)
     }
 
-    /// No check changes the plan or depends on another one, and only those of the intent are run.
+    /// Runs the checks that apply to the plan's intent, and collects their diagnostics. No check changes the plan or
+    /// depends on another check.
     async fn run_plan_checks(
         &self,
         plan: &FinalPlan<'_>,
@@ -173,7 +176,8 @@ impl ClusterResource {
         findings
     }
 
-    /// Tells the refreshes and plans of the members, and of what the cluster stores. They come after this plan.
+    /// Records the cluster's plan for the refreshes and plans that follow it: those of its members, and of its keys,
+    /// users and roles.
     fn record_plan_in_session(
         &self,
         plan: &FinalPlan<'_>,

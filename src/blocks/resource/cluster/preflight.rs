@@ -8,24 +8,24 @@ use crate::core::membership::preflight::{MTU_CODE, PreflightReport, Severity, ta
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// Renders the obstacles as one error, or else the tolerable findings as one warning.
-pub(super) fn diagnostics(cluster: &str, verdict: &PreflightReport) -> Diagnostics {
-    if verdict.has_errors() {
+/// Renders a preflight report: its errors as one error, or, if it has none, its warnings as one warning.
+pub(super) fn diagnostics(cluster: &str, report: &PreflightReport) -> Diagnostics {
+    if report.has_errors() {
         let summary = format!("The servers of cluster {cluster} are not ready");
-        let error = Diagnostic::error(summary, error_detail(verdict)).at(CLUSTER.servers());
-        // The warnings are about a cluster that works, and the next apply repeats them.
+        let error = Diagnostic::error(summary, error_detail(report)).at(CLUSTER.servers());
+        // The warnings are left out: they concern a working cluster, and the next apply repeats them.
         return error
             .with_default_code(Some(ReconcileClusterError::PreflightFailed.into()))
             .into();
     }
     let mut diagnostics = Diagnostics::new();
-    let messages: Vec<String> = verdict
+    let messages: Vec<String> = report
         .messages(Severity::Warning)
         .map(|warning| format!("{warning}."))
         .collect();
     if !messages.is_empty() {
-        // One for all: Terraform shows only the first of several with the same summary.
-        let codes = codes_sentence(verdict, Severity::Warning);
+        // One warning holds all findings, since Terraform shows only the first of several with the same summary.
+        let codes = codes_sentence(report, Severity::Warning);
         diagnostics.push(
             Warning::PreflightFindings {
                 cluster,
@@ -38,10 +38,10 @@ pub(super) fn diagnostics(cluster: &str, verdict: &PreflightReport) -> Diagnosti
     diagnostics
 }
 
-fn error_detail(verdict: &PreflightReport) -> String {
+fn error_detail(report: &PreflightReport) -> String {
     let mut text = String::from("This step changed nothing on any server.\n");
-    let pairs = table(verdict);
-    if verdict.codes(Severity::Error) == [MTU_CODE].into() {
+    let pairs = table(report);
+    if report.codes(Severity::Error) == [MTU_CODE].into() {
         let _ = write!(
             text,
             "\nThese servers connect, but their path drops large packets:\n\n{pairs}"
@@ -54,19 +54,19 @@ fn error_detail(verdict: &PreflightReport) -> String {
              to the private_address within their network, and to the public_address from other networks.\n"
         );
     }
-    for firewall in &verdict.suspect_firewalls {
+    for firewall in &report.suspect_firewalls {
         let _ = write!(text, "\n{firewall}");
     }
-    for refusal in verdict.messages(Severity::Error) {
+    for refusal in report.messages(Severity::Error) {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
-    let _ = write!(text, "\n{}\n", codes_sentence(verdict, Severity::Error));
+    let _ = write!(text, "\n{}\n", codes_sentence(report, Severity::Error));
     text.push_str("\nIf a check is wrong about your servers, switch it off in the cluster's attribute `preflight`.");
     text
 }
 
-fn codes_sentence(verdict: &PreflightReport, severity: Severity) -> String {
-    format!("Codes: {}.", Vec::from_iter(verdict.codes(severity)).join(", "))
+fn codes_sentence(report: &PreflightReport, severity: Severity) -> String {
+    format!("Codes: {}.", Vec::from_iter(report.codes(severity)).join(", "))
 }
 
 #[cfg(test)]

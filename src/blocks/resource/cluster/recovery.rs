@@ -1,5 +1,5 @@
-//! Recovers a cluster without a quorum from one member's data, or rolls one back to a snapshot. The result is a new cluster with its own token. No old member can rejoin it, and no data is
-//! deleted.
+//! Recovers a cluster without a quorum from one member's data, or rolls one back to a snapshot. The result is a new
+//! cluster with its own token. No old member can rejoin it, and no data is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -61,7 +61,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
             return Some(ClusterRefusal::RecoveryLostServerInServers { server }.into());
         }
     }
-    // The consent to a rollback names the token, which only a plan has.
+    // The acknowledgement of a rollback names the token, which only a plan has.
     let survivor = survivor?;
     let required_phrase = &recovery_acknowledgement(cluster, survivor, &lost);
     let accepted = is_recovery_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
@@ -74,21 +74,22 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     })
 }
 
-/// Where the new cluster gets its data.
+/// Where the new cluster of a recovery or rollback gets its data.
 #[derive(PartialEq, Eq)]
 pub(super) enum RecoverySource {
+    /// The data of the member on the server with this name.
     Survivor(String),
-    /// This file.
+    /// The snapshot file at this path.
     Snapshot(String),
 }
 
 /// A recovery or a rollback that is still to be done.
 pub(super) struct PlannedRecovery {
-    /// The token of the cluster that is given up.
+    /// The token of the cluster that the recovery or rollback gives up.
     pub old_token: String,
-    /// The token of the new one.
+    /// The token of the cluster that the recovery or rollback creates.
     pub new_token: String,
-    /// The servers that are gone for good.
+    /// The servers that the user has declared permanently lost.
     pub lost_servers: BTreeSet<String>,
     pub source: RecoverySource,
 }
@@ -103,7 +104,8 @@ impl PlannedRecovery {
     }
 }
 
-/// Says that the cluster is recovered, and what is left to do. `is_whole`: the cluster's update went through afterwards.
+/// The warning that reports a completed recovery or rollback, and what is left to do. `is_whole` is false if the
+/// cluster's update failed afterward.
 pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, is_whole: bool) -> Diagnostic {
     match (&recovery.source, is_whole) {
         (RecoverySource::Survivor(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
@@ -119,7 +121,8 @@ pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, i
     }
 }
 
-/// The recovery to plan or apply, if any. A survivor's is done if the state has it, and a rollback if the state has another token than its consent.
+/// The recovery or rollback that is still to be done, if any. A recovery from a survivor is done once the state has the
+/// same `recovery`. A rollback is done once the state's token differs from the one in `accept_data_loss`.
 pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<PlannedRecovery> {
     let (model, before) = (decode_recovery_block(planned)?, prior.known(CLUSTER.token())?);
     let lost_servers = model.lost.unwrap_or_default();
@@ -137,7 +140,7 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
         }
     };
     let new_token = match planned.known(CLUSTER.token()) {
-        // The user's own, or that of the plan.
+        // The user has configured the new token, or the plan has set it.
         Some(token) if token != before => token.to_owned(),
         _ => derive_new_token(before, &source),
     };
@@ -149,7 +152,8 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
     })
 }
 
-/// The same for the same survivor, and for any snapshot: an interrupted run is found again by it, even if another server was lost meanwhile.
+/// Derives the new cluster's token from the old token and the survivor's name. All snapshots give the same token. A
+/// repeated run therefore recognizes the work of an interrupted one, even if another server was lost in between.
 fn derive_new_token(before: &str, source: &RecoverySource) -> String {
     let source = match source {
         RecoverySource::Survivor(survivor) => survivor,
@@ -160,7 +164,8 @@ fn derive_new_token(before: &str, source: &RecoverySource) -> String {
     data_encoding::HEXLOWER.encode(&digest[..16])
 }
 
-/// Refines the plan of a recovery: another token, and one founder.
+/// Plans a pending recovery or rollback, if there is one: sets the new token and the single initial member, and checks
+/// the survivor and the lost servers.
 pub(super) fn plan_recovery(
     prior: &Value,
     planned: &mut Value,
@@ -180,7 +185,8 @@ pub(super) fn plan_recovery(
     };
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         if let RecoverySource::Survivor(server) = &recovery.source {
-            // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
+            // A server that is not lost may be a new machine under an old name. What became of the old machine is not
+            // known here.
             let all = before.union(&recovery.lost_servers).count();
             let needed = quorum(all);
             if all > needed {
@@ -206,40 +212,41 @@ pub(super) fn plan_recovery(
     } else {
         planned.set(CLUSTER.token(), recovery.new_token.as_str());
     }
-    let founders = match &recovery.source {
+    let initial_members = match &recovery.source {
         RecoverySource::Survivor(survivor) => Value::List(vec![survivor.as_str().into()]),
         // The apply chooses the first server.
         RecoverySource::Snapshot(_) => Value::Unknown,
     };
-    planned.set(CLUSTER.founders(), founders);
-    // The state may be from before its members came. Whether the survivor has data to go on from its server says.
+    planned.set(CLUSTER.founders(), initial_members);
+    // The state may predate the start of the members. The survivor's server shows whether it has data to continue from.
     planned.set(CLUSTER.founding(), BOOTSTRAPPED);
     (Some(recovery), diagnostics)
 }
 
-/// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
+/// Runs a recovery: observes all servers, checks that it is safe, stops the rest of the old cluster, and starts the new
+/// cluster from the survivor's data. Safe to repeat.
 pub(super) async fn recover_from_survivor(
     recovering: &RecoveryBackend<'_>,
     planned: &PlannedRecovery,
     survivor: &str,
 ) -> Diagnostics {
-    let wanted = RecoveryRequest {
+    let desired = RecoveryRequest {
         old_token: planned.old_token.clone(),
         new_token: planned.new_token.clone(),
         survivor: survivor.to_owned(),
         lost_servers: planned.lost_servers.clone(),
         removed_servers: recovering.private_state.removed_servers.clone(),
     };
-    outcome_diagnostics(recovering, planned, recover(recovering, &wanted).await.err().as_ref())
+    outcome_diagnostics(recovering, planned, recover(recovering, &desired).await.err().as_ref())
 }
 
-/// The errors of a recovery or a rollback, or the warnings of one that met no obstacle.
+/// The errors of a failed recovery or rollback, or the warnings of a successful one.
 pub(super) fn outcome_diagnostics(
     recovering: &RecoveryBackend<'_>,
     planned: &PlannedRecovery,
-    obstacle: Option<&RecoveryError>,
+    loop_error: Option<&RecoveryError>,
 ) -> Diagnostics {
-    let Some(obstacle) = obstacle else {
+    let Some(loop_error) = loop_error else {
         let warning = recovering
             .revision_was_not_bumped
             .get()
@@ -247,7 +254,7 @@ pub(super) fn outcome_diagnostics(
         return warning.into_iter().collect();
     };
     let cluster = &recovering.prior_cluster.name;
-    let errors: Diagnostics = match obstacle {
+    let errors: Diagnostics = match loop_error {
         RecoveryError::Refused(reasons) => refusal_errors(cluster, planned, reasons),
         RecoveryError::FencingFailed(failed) => failed
             .iter()
@@ -262,7 +269,7 @@ pub(super) fn outcome_diagnostics(
         }
         RecoveryError::SurvivorStepFailed(why) => step_failed_error(cluster, planned, why).into(),
     };
-    errors.with_default_code(obstacle.into())
+    errors.with_default_code(loop_error.into())
 }
 
 /// The error for a step that failed on the first server of the new cluster.
@@ -339,7 +346,7 @@ fn refusal_errors(
     refused.collect()
 }
 
-/// The next step for a server that holds data of another cluster, or data without a token.
+/// The advice for a server that holds data of another cluster, or data without a token. `None` for any other refusal.
 fn other_cluster_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
     let RecoveryRefusal::OtherCluster(token) = reason else {
         return None;

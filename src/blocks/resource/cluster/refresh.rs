@@ -9,7 +9,7 @@ use crate::fleet::members::foreign_service;
 use crate::fleet::members::member_states::{DownMember, observe_member_states};
 
 impl ClusterResource {
-    /// The members of a state that take no part in their cluster.
+    /// Queries the cluster in `state`, and returns the members that are down.
     pub(super) async fn members_down(&self, state: &Value) -> Vec<DownMember> {
         let topology = model::topology(state, &Path::root(), &mut Diagnostics::new());
         let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
@@ -25,7 +25,8 @@ impl ClusterResource {
             .down_members
     }
 
-    /// Whether the previous service of an imported cluster may still run a member. Its data is in none of the provider's directories.
+    /// Whether the previous service of an imported cluster may still run a member. Such a member's data is not in the
+    /// provider's directories.
     async fn awaits_adoption(&self, cluster: &ClusterModel, state: &Value, adopted: &BTreeSet<String>) -> bool {
         let Some(service) = state.known(CLUSTER.adopted_from()) else {
             return false;
@@ -34,14 +35,15 @@ impl ClusterResource {
             let Ok(host) = self.connections.connect(server, OBSERVE_CONNECT_TIMEOUT, false).await else {
                 return false;
             };
-            let sight = foreign_service::observe_foreign_service(&host, &cluster.name, service, None).await;
-            sight.is_ok_and(|sight| !sight.awaits_adoption(adopted.contains::<String>(name)))
+            let observation = foreign_service::observe_foreign_service(&host, &cluster.name, service, None).await;
+            observation.is_ok_and(|observation| !observation.awaits_adoption(adopted.contains::<String>(name)))
         };
-        let answers = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
-        answers.contains(&false)
+        let responses = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
+        responses.contains(&false)
     }
 
-    /// The view that every server really has, and the state of the founding.
+    /// Observes all servers, and returns the state with the peer addresses that each server really has, the bootstrap
+    /// phase and the progress of a CA rotation.
     pub(super) async fn refresh(
         &self,
         cluster: &ClusterModel,
@@ -50,8 +52,8 @@ impl ClusterResource {
         private: &mut ClusterPrivateState,
     ) -> (Value, Diagnostics) {
         let unwritten = &private.unwritten_servers;
-        let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
-        let asked = with_authorities.as_ref().unwrap_or(cluster);
+        let with_cas: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
+        let asked = with_cas.as_ref().unwrap_or(cluster);
         let mut observed = observe_for_refresh(&self.connections, asked, topology, phase_from_state(&state)).await;
         let names = observed
             .values()
@@ -63,7 +65,7 @@ impl ClusterResource {
             seen.peer_addresses.retain(|name, _| !kept.contains(name));
         }
         let mut diagnostics = Diagnostics::new();
-        let mut unreached = BTreeMap::new();
+        let mut unreachable = BTreeMap::new();
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
         for (name, outcome) in &observed {
             match outcome {
@@ -97,18 +99,18 @@ impl ClusterResource {
                         server: cluster.servers.get(name),
                         consequence: taken.to_owned(),
                     };
-                    diagnostics.append(unseen.report_and_record_error(error, &mut unreached));
+                    diagnostics.append(unseen.report_and_record_error(error, &mut unreachable));
                 }
             }
         }
         if let Some(error) =
-            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreached)
+            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreachable)
         {
             return (state, error.into());
         }
-        let wanted = plan::members_attribute(topology);
+        let desired = plan::members_attribute(topology);
         for (name, member) in &mut members {
-            member.set(VIEW.addresses(), wanted.entry(name).get(VIEW.addresses()).clone());
+            member.set(VIEW.addresses(), desired.entry(name).get(VIEW.addresses()).clone());
         }
         state.set(CLUSTER.members(), members);
         endpoints::set_endpoint_attributes(&mut state, Some(topology));

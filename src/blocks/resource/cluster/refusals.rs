@@ -1,4 +1,5 @@
-//! The refusals of a cluster that no loop makes. `docs/guides/codes.md` lists their codes.
+//! The refusals that `etcd_cluster` makes itself, outside the reconcile loops. `docs/guides/codes.md` lists their
+//! codes.
 
 use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
 use crate::config::schema::cluster::CLUSTER;
@@ -22,7 +23,8 @@ pub(crate) enum ClusterRefusal<'a> {
     ElectionTimeoutTooShort {
         configured_ms: i64,
     },
-    /// `is_found`: the import found that kind, and the configuration does not set it.
+    /// The members would advertise public addresses to clients, but the cluster has no TLS. `is_from_import` is true if
+    /// the import found that setting, and the configuration does not set it.
     AdvertisedPublicWithoutTls {
         is_from_import: bool,
     },

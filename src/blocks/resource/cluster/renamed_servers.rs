@@ -1,6 +1,6 @@
-//! Names that change machines in a plan. Members are deleted before the cluster's update could refuse, so this is asked while the plan is made:
-//! a name that is given to the machine of another member is refused there. A new name for the machine of a name that leaves is done: the
-//! old member leaves, and the new one joins.
+//! Checks server names that move to other machines in a plan. Members are deleted before the cluster's update could
+//! refuse, so the plan refuses a name that is given to the machine of another member. A new name for the machine of a
+//! removed server is allowed: the old member leaves, and the new one joins.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,11 @@ use crate::fleet::servers::server_location;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// How long a plan waits for a machine that may hold another name's member.
+/// How long a plan waits to connect to a machine that may hold the member of another server name.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
+/// Refuses a plan that gives a server's name to a machine that still holds the member of its previous name. The
+/// machines are queried with the host keys that the state has pinned for them.
 pub async fn check_shifted_names(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let shifted = shifted_server_names(prior, planned);
     if shifted.is_empty() {
@@ -49,7 +50,8 @@ pub async fn check_shifted_names(connections: &Connections, prior: &Value, plann
     ))
 }
 
-/// The member that the machine of a server holds, as the state has that server.
+/// The name of the member on the machine that the prior state has for the server `name`. `None` if the machine is
+/// unreachable or has no member.
 async fn member_name_on_machine(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -60,10 +62,10 @@ async fn member_name_on_machine(
         .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, false)
         .await
         .ok()?;
-    let mut seen = observe(&host, &before.topology, name, None)
+    let mut observed = observe(&host, &before.topology, name, None)
         .await
         .ok()?
         .to_decision_input();
-    seen.flag_foreign_token(cluster.token());
-    seen.machine.member_name
+    observed.flag_foreign_token(cluster.token());
+    observed.machine.member_name
 }

@@ -19,7 +19,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
 
-/// A snapshot as `restored` has it.
+/// The value of the attribute `restored` for a snapshot: its checksum, revision and size.
 pub(super) fn restored_value(facts: &SnapshotInfo) -> Value {
     object!(RESTORED {
         sha256: facts.sha256.as_str(),
@@ -28,8 +28,9 @@ pub(super) fn restored_value(facts: &SnapshotInfo) -> Value {
     })
 }
 
-/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns the snapshot,
-/// and whether the cluster has to be replaced, since no server has data yet and it is to be founded from something else.
+/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no
+/// effect. Returns the snapshot, and whether the cluster has to be replaced, which is the case if `restore` changes
+/// while no server has data yet.
 pub(super) async fn plan_restore(
     connections: &Connections,
     intent: RunIntent,
@@ -102,7 +103,7 @@ fn plan_for_existing_cluster(
         return (None, false);
     }
     if before == after {
-        // Each server has the version that its snapshot needs, and checks that.
+        // Each server has recorded which etcd version its snapshot needs, and checks that.
         let size_bytes = prior
             .known(CLUSTER.restored().size())
             .and_then(|size_bytes| u64::try_from(size_bytes).ok());
@@ -125,7 +126,8 @@ fn plan_for_existing_cluster(
     (None, has_no_data)
 }
 
-/// The revision at which a restored cluster began, as far as its state tells.
+/// The revision at which a restored cluster began, by its state: the snapshot's revision plus `bump_revision`. `None`
+/// if the cluster was not restored.
 pub(super) fn initial_revision(state: &Value) -> Option<i64> {
     let bump = state.get(CLUSTER.restore().bump_revision()).as_i64();
     Some(
@@ -135,7 +137,8 @@ pub(super) fn initial_revision(state: &Value) -> Option<i64> {
     )
 }
 
-/// Records the time of a founding without a snapshot.
+/// Sets `founded_empty_at` if the plan left it unknown: to the current time for a bootstrap without a snapshot, and
+/// else to null.
 pub(super) fn record_empty_bootstrap_time(state: &mut Value) {
     if state.get(CLUSTER.founded_empty_at()).is_unknown() {
         let now = clock::now()
@@ -147,7 +150,7 @@ pub(super) fn record_empty_bootstrap_time(state: &mut Value) {
     }
 }
 
-/// Says why a snapshot can't be used.
+/// The error for a snapshot that can't be restored, at the attribute `restore.snapshot_file`.
 pub(super) fn unusable_snapshot_error(why: &str) -> Diagnostic {
     let text = format!("{why}. This step changed nothing on any server.");
     let code: &'static str = ReconcileClusterError::SnapshotUnusable(why.to_owned()).into();
@@ -162,26 +165,26 @@ mod tests {
 
     #[test]
     fn a_changed_restore_does_not_rebootstrap_an_existing_cluster() {
-        let block = |founding: &str, file: Option<&str>| {
+        let block = |bootstrap_phase: &str, file: Option<&str>| {
             let restore = file.map_or(Value::Null, |file| Value::object([("snapshot_file", file.into())]));
-            Value::object([("founding", founding.into()), ("restore", restore)])
+            Value::object([("founding", bootstrap_phase.into()), ("restore", restore)])
         };
-        let said = |founding, before, after| {
-            let (prior, mut said) = (block(founding, before), Diagnostics::new());
+        let reported = |bootstrap_phase, before, after| {
+            let (prior, mut reported) = (block(bootstrap_phase, before), Diagnostics::new());
             plan_for_existing_cluster(
                 &Connections::default(),
                 RunIntent::UpdateExisting,
                 &prior,
-                &mut block(founding, after),
-                &mut said,
+                &mut block(bootstrap_phase, after),
+                &mut reported,
             );
-            (!said.is_empty()).then(|| said.has_errors())
+            (!reported.is_empty()).then(|| reported.has_errors())
         };
-        assert_eq!(said("founded", Some("a.db"), Some("b.db")), Some(false));
-        assert_eq!(said("founded", None, Some("b.db")), Some(false));
-        assert_eq!(said("founded", Some("a.db"), None), None);
-        assert_eq!(said("prepared", None, Some("b.db")), Some(true));
-        assert_eq!(said("prepared", Some("a.db"), None), Some(true));
-        assert_eq!(said("stranded", Some("a.db"), Some("a.db")), None);
+        assert_eq!(reported("founded", Some("a.db"), Some("b.db")), Some(false));
+        assert_eq!(reported("founded", None, Some("b.db")), Some(false));
+        assert_eq!(reported("founded", Some("a.db"), None), None);
+        assert_eq!(reported("prepared", None, Some("b.db")), Some(true));
+        assert_eq!(reported("prepared", Some("a.db"), None), Some(true));
+        assert_eq!(reported("stranded", Some("a.db"), Some("a.db")), None);
     }
 }

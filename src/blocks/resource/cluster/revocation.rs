@@ -1,4 +1,4 @@
-//! Certificates that no member accepts any more.
+//! Checks `tls.revoked`, the list of certificates that the members no longer accept.
 
 use super::refusals::ClusterRefusal;
 use crate::backend::etcd::cluster::certificates;
@@ -27,15 +27,16 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         .collect()
 }
 
-/// Refuses to revoke what a server of the cluster uses still: the other members would be cut off from it.
+/// Refuses to revoke a certificate that a server of the cluster still uses, since the other members would be cut off
+/// from that server.
 pub(super) async fn check_revoked_not_in_use(connections: &Connections, cluster: &ClusterModel) -> Diagnostics {
     let revoked = cluster.revoked_serials();
     if revoked.is_empty() {
         return Diagnostics::new();
     }
-    let seen = certificates::observe_certificates(connections, cluster).await;
+    let observed = certificates::observe_certificates(connections, cluster).await;
     let mut diagnostics = Diagnostics::new();
-    for (server, certificates) in &seen {
+    for (server, certificates) in &observed {
         let Ok(certificates) = certificates else { continue };
         for (file, serial) in certificates.serial_numbers() {
             if revoked.contains(&serial) {

@@ -25,7 +25,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::store::stores::Stores;
 
-/// Adds the snapshot to the plan of a rollback, or says why `recovery.snapshot_file` has no effect.
+/// Adds the snapshot to the plan of a rollback, and returns it with the rollback's warnings. `None` if no rollback is
+/// configured. `Err` is a refusal, or the warning that `recovery.snapshot_file` has no effect.
 pub(super) async fn plan_rollback(
     stores: &Stores,
     prior: &Value,
@@ -93,7 +94,8 @@ pub(super) async fn plan_rollback(
     Ok(Some((restore, warnings)))
 }
 
-/// When a snapshot was taken, as a phrase. The database has no time, so only the file can tell.
+/// A phrase for messages that states when a snapshot was taken. The database records no time, so it comes from the
+/// file's name or modification time.
 fn describe_snapshot_time(cluster: &str, file: &str) -> String {
     if let Some(name) = file
         .rsplit(['/', '\\'])
@@ -120,15 +122,16 @@ fn unusable_snapshot_error(why: &str) -> Diagnostic {
     restore::unusable_snapshot_error(why).at(CLUSTER.recovery().snapshot_file())
 }
 
-/// The cluster that a rollback makes.
+/// The cluster that a rollback creates.
 pub(super) struct NewCluster<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
-    /// A revision that the old cluster has had, by its state.
+    /// A revision that the old cluster is known to have reached, according to its state.
     pub old_cluster_revision: i64,
 }
 
-/// Gives up the old cluster, and begins the new one from `file`. Safe to repeat.
+/// Stops the old cluster, and starts the new one from the snapshot `file`. Returns the record of the rollback, or
+/// `None` if it failed. Safe to repeat.
 pub(super) async fn run_rollback(
     old: &RecoveryBackend<'_>,
     planned: &PlannedRecovery,

@@ -1,4 +1,4 @@
-//! How far the servers have come in replacing their authorities.
+//! Observes how far the servers are in a CA rotation.
 
 use super::cas::{ROTATION_ISSUED, ROTATION_ISSUING, ROTATION_TRUSTED, ROTATION_TRUSTING};
 use crate::backend::etcd::cluster::certificates::{self, ObservedCertificates};
@@ -7,20 +7,20 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::{Value, from_value};
 
-/// Moves `rotation` on, if every server has done the step that the state records.
+/// Advances the state's `rotation` from `trusting` to `trusted`, or from `issuing` to `issued`, if every server has
+/// completed that step.
 pub(super) async fn advance_rotation(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
     let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;
     };
-    let Ok(authorities) = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null())
-    else {
+    let Ok(cas) = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null()) else {
         return;
     };
-    let seen = certificates::observe_certificates(connections, cluster).await;
-    let all = |done: &dyn Fn(&ObservedCertificates) -> bool| seen.values().all(|one| one.as_ref().is_ok_and(done));
+    let observed = certificates::observe_certificates(connections, cluster).await;
+    let all = |done: &dyn Fn(&ObservedCertificates) -> bool| observed.values().all(|one| one.as_ref().is_ok_and(done));
     let next = match step.as_str() {
-        ROTATION_TRUSTING if all(&|one| one.runs_with_cas(&authorities)) => ROTATION_TRUSTED,
-        ROTATION_ISSUING if all(&|one| one.are_all_signed_by(&authorities)) => ROTATION_ISSUED,
+        ROTATION_TRUSTING if all(&|one| one.runs_with_cas(&cas)) => ROTATION_TRUSTED,
+        ROTATION_ISSUING if all(&|one| one.are_all_signed_by(&cas)) => ROTATION_ISSUED,
         _ => return,
     };
     state.set(CLUSTER.rotation(), next);

@@ -1,4 +1,4 @@
-//! The plans of certificate authorities, with their checks.
+//! Tests the planning and the checks of a cluster's CAs.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
@@ -10,7 +10,7 @@ use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-/// An authority, what it is signed by, and when it ends.
+/// A generated certificate, with the key and the parameters that it needs to sign others.
 struct TestCertificate {
     pem: String,
     key: KeyPair,
@@ -49,7 +49,7 @@ fn cluster_with_own_cas(peer: &str, client: &str) -> Value {
     Value::object([("tls", Value::object(tls))])
 }
 
-/// The summaries, and whether one is an error.
+/// Runs the CA checks, and returns the text of each diagnostic and whether any of them is an error.
 fn ca_check_messages(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
     let diagnostics = check_cas(prior, planned, OffsetDateTime::now_utc());
     let texts = diagnostics
@@ -66,7 +66,7 @@ fn two_unrelated_cas_are_accepted() {
         ca_check_messages(&Value::Null, &cluster_with_own_cas(&one.pem, &other.pem)),
         (vec![], false)
     );
-    // Two intermediate ones of one root, without the root: each is trusted as it is, and no more.
+    // Two intermediate CAs of one root, without the root: each is trusted only by itself.
     let (peers, clients) = (
         generate_certificate("peers", Some(&one), true, 900),
         generate_certificate("clients", Some(&one), true, 900),
@@ -114,7 +114,7 @@ fn peer_and_client_cas_with_a_common_issuer_are_refused() {
             refused && texts.len() == 1 && texts[0].contains(word),
             "{word}: {texts:?}"
         );
-        // A cluster that has them already is not kept from everything else.
+        // A cluster that already has these CAs gets only a warning, so that other changes remain possible.
         let (texts, refused) = ca_check_messages(&planned, &planned);
         assert!(!refused && texts[0].contains(word), "{word}: {texts:?}");
     }
@@ -134,7 +134,7 @@ fn an_issuer_that_is_missing_from_the_chain_is_reported() {
         ca_check_messages(&Value::Null, &cluster_with_own_cas(&other.pem, &chain)),
         (vec![], false)
     );
-    // An authority for peers that can sign no others.
+    // A peer CA that can't sign other CAs.
     let mut last = generate_root_ca("last");
     last.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let last = last.params.self_signed(&last.key).unwrap().pem();
@@ -167,7 +167,7 @@ fn an_invalid_or_expiring_ca_is_reported() {
             assert_eq!(is_refused, refused, "{word}");
         }
     }
-    // One that the cluster made.
+    // A CA that the cluster generated.
     let made_by_cluster = |days| {
         let kind = |name| {
             Value::object([(
@@ -205,21 +205,18 @@ fn an_expired_ca_is_replaced_in_one_step() {
         Value::object([("certificate", pem()), ("trusted", pem()), ("next_certificate", next)])
     };
     let state = |given: Value, peer: Value, rotation: Value| {
-        let authorities = Value::object([("peer", peer), ("client", kind(&good, Value::Null))]);
+        let cas = Value::object([("peer", peer), ("client", kind(&good, Value::Null))]);
         let tls = given.get("tls").clone();
-        Value::object([
-            ("tls", tls),
-            ("certificate_authorities", authorities),
-            ("rotation", rotation),
-        ])
+        Value::object([("tls", tls), ("certificate_authorities", cas), ("rotation", rotation)])
     };
     let plan = |prior: &Value, tls: Value| {
-        let (mut planned, mut said) = (prior.clone(), Diagnostics::new());
+        let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
         planned.set("tls", tls);
-        plan_cas(prior, &mut planned, &mut said);
-        assert!(!said.has_errors());
+        plan_cas(prior, &mut planned, &mut reported);
+        assert!(!reported.has_errors());
         assert!(
-            said.iter()
+            reported
+                .iter()
                 .any(|one| one.summary == "All members are restarted at once")
         );
         planned
@@ -235,12 +232,12 @@ fn an_expired_ca_is_replaced_in_one_step() {
     assert_eq!(peer(&planned, "trusted"), next.pem.as_str().into());
     assert!(planned.get("rotation").is_null());
 
-    // Made by the apply.
+    // The apply generates the new CA.
     let made = state(Value::Null, kind(&old, Value::Null), Value::Null);
     let planned = plan(&made, Value::object([("ca_rotation", "2".into())]));
     assert!(planned.at_path(&["certificate_authorities", "peer"]).is_unknown());
 
-    // It ended while members were restarted to trust both.
+    // The CA expired while members were being restarted to trust both CAs.
     let midway = state(
         Value::Null,
         kind(&old, next.pem.as_str().into()),
@@ -256,8 +253,8 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
     let cluster = |next: Value| {
         let peer = [("certificate", one.pem.as_str().into()), ("next_certificate", next)];
-        let authorities = Value::object([("peer", Value::object(peer))]);
-        Value::object([("name", "main".into()), ("certificate_authorities", authorities)])
+        let cas = Value::object([("peer", Value::object(peer))]);
+        Value::object([("name", "main".into()), ("certificate_authorities", cas)])
     };
     let steady = cluster(Value::Null);
     let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
@@ -281,7 +278,7 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     )
     .unwrap();
     assert!(of_member.detail.starts_with(given), "{}", of_member.detail);
-    // While one takes the place of the other both are needed.
+    // During a rotation, the keys of both CAs are needed.
     let rotating = cluster(other.pem.as_str().into());
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
     assert!(refused(&rotating, &right).is_some());
@@ -299,10 +296,10 @@ fn the_client_ca_is_refused_as_the_new_peer_ca() {
         generate_root_ca("new"),
     );
     let mut prior = cluster_with_own_cas(&peers.pem, &clients.pem);
-    let authority = |made: &TestCertificate| Value::object([("certificate", made.pem.as_str().into())]);
+    let ca = |made: &TestCertificate| Value::object([("certificate", made.pem.as_str().into())]);
     prior.set(
         "certificate_authorities",
-        Value::object([("peer", authority(&peers)), ("client", authority(&clients))]),
+        Value::object([("peer", ca(&peers)), ("client", ca(&clients))]),
     );
     let (texts, refused) = ca_check_messages(&prior, &cluster_with_own_cas(&clients.pem, &new.pem));
     assert!(
@@ -326,18 +323,18 @@ fn sanitized_state(planned: &Value) -> Value {
 fn differently_saved_ca_files_give_the_same_state() {
     let (peers, clients) = (generate_root_ca("peers"), generate_root_ca("clients"));
     let plan = |prior: &Value, peer: &str| {
-        let (mut planned, mut said) = (cluster_with_own_cas(peer, &clients.pem), Diagnostics::new());
-        plan_cas(prior, &mut planned, &mut said);
-        assert!(said.is_empty(), "{said:?}");
+        let (mut planned, mut reported) = (cluster_with_own_cas(peer, &clients.pem), Diagnostics::new());
+        plan_cas(prior, &mut planned, &mut reported);
+        assert!(reported.is_empty(), "{reported:?}");
         sanitized_state(&planned)
     };
-    let authorities = |state: &Value| state.get("certificate_authorities").clone();
+    let cas = |state: &Value| state.get("certificate_authorities").clone();
     let clean = plan(&Value::Null, &peers.pem);
     let keys = crate::input::whitespace_variants(&peers.key.serialize_pem());
     for ((way, saved), (_, its_key)) in crate::input::whitespace_variants(&peers.pem).into_iter().zip(keys) {
         let mut first = plan(&Value::Null, &saved);
-        assert!(authorities(&first) == authorities(&clean), "{way}");
-        assert!(authorities(&plan(&clean, &saved)) == authorities(&clean), "{way}");
+        assert!(cas(&first) == cas(&clean), "{way}");
+        assert!(cas(&plan(&clean, &saved)) == cas(&clean), "{way}");
         first.set("name", "main");
         assert_eq!(
             check_ca_private_key(&first, AUTHORITIES.peer(), Some(&its_key), None),
@@ -347,11 +344,11 @@ fn differently_saved_ca_files_give_the_same_state() {
     }
     let mut damaged = clean.clone();
     for text in [AUTHORITY.certificate(), AUTHORITY.trusted()] {
-        let mut all = authorities(&damaged);
+        let mut all = cas(&damaged);
         let mut peer = all.get("peer").clone();
         peer.set(text, peers.pem.replace('\n', "\u{fffd}\n"));
         all.set("peer", peer);
         damaged.set("certificate_authorities", all);
     }
-    assert!(authorities(&plan(&damaged, &peers.pem.replace('\n', "\r\n"))) == authorities(&clean));
+    assert!(cas(&plan(&damaged, &peers.pem.replace('\n', "\r\n"))) == cas(&clean));
 }

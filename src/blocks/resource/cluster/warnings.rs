@@ -24,7 +24,8 @@ pub(crate) enum Warning<'a> {
     CaRotationInProgress {
         step: u8,
     },
-    /// `new` is `None` while the names of the networks are unknown.
+    /// The cluster gets servers in new networks, whose round trips may change etcd's timing. `new_networks` is `None`
+    /// while their names are unknown.
     TimingMayChange {
         new_networks: Option<String>,
     },
@@ -48,14 +49,14 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         source: String,
     },
-    /// `time` is a phrase, such as "was taken at …".
+    /// The plan rolls the cluster back to the snapshot `file`. `time_phrase` is a text such as "was taken at …".
     RollbackPlanned {
         cluster: &'a str,
         file: &'a str,
         time_phrase: String,
         revision: i64,
     },
-    /// The consent has the token `named`, and the state has `token`.
+    /// The configured rollback does not run, because `accept_data_loss` names a different token than the state has.
     #[strum(serialize = "rollback-inert")]
     RollbackHasNoEffect {
         acknowledged_token: &'a str,
@@ -71,7 +72,8 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         survivor: &'a str,
     },
-    /// `lost` is `None` if the lost servers alone are no quorum.
+    /// Machines of the old cluster that a recovery or rollback can't stop may form a second cluster. `lost_servers` is
+    /// `None` if the lost servers alone are not a quorum.
     #[strum(serialize = "recovery-leaves-quorum")]
     OldMachinesMayFormQuorum {
         cluster: &'a str,
@@ -109,11 +111,13 @@ pub(crate) enum Warning<'a> {
     CertificateNamesLost {
         names: Vec<&'a str>,
     },
-    /// Each option with its value on each server.
+    /// The members of an imported cluster run with different options. Each of `lines` has one option with its value on
+    /// one server.
     AdoptionOptionsDiffer {
         lines: Vec<String>,
     },
-    /// Each server with the address and port at which it can be reached from outside.
+    /// The plan makes members without TLS listen on public addresses. Each of `listeners` names a server with its
+    /// public address and port.
     #[strum(serialize = "plain-port-opens")]
     PlaintextPortOpens {
         listeners: Vec<String>,
@@ -121,7 +125,7 @@ pub(crate) enum Warning<'a> {
     AdoptionOptionsDropped {
         options: Vec<&'a str>,
     },
-    /// The URLs that the members advertise now.
+    /// After the adoption, the members will advertise other client URLs than their current ones.
     #[strum(serialize = "advertised-kind-changes")]
     AdvertisedUrlsChange {
         current_urls: Vec<&'a str>,

@@ -1,4 +1,5 @@
-//! The attribute `addresses` where private addresses change. The decision is in [`crate::core::membership::k3s::addresses`].
+//! Plans and applies the attribute `addresses` when private addresses change. The decision is in
+//! [`crate::core::membership::k3s::addresses`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -33,7 +34,8 @@ pub(super) fn attribute_value(decoded: &DecodedK3sCluster) -> Value {
     addresses_to_value(&member_addresses(decoded))
 }
 
-/// The servers that may be new machines. The provider can't see the data of another program than k3s.
+/// The servers whose private address changes, and that may therefore be new machines. Empty unless the service is k3s
+/// with embedded etcd, since the provider can't see the data of any other service.
 fn moved_servers(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String> {
     let servers = now.topology.servers().iter().filter(|(name, server)| {
         let previous = before.topology.servers().get(*name);
@@ -43,7 +45,8 @@ fn moved_servers(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSe
     servers.filter(|_| is_k3s).map(|(name, _)| name.to_string()).collect()
 }
 
-/// Leaves unknown what only the machines can tell, and refuses what is certain to clash.
+/// Makes the addresses and rules unknown that depend on whether moved servers are new machines. Returns an error if a
+/// private address is certain to clash with a member address.
 pub(super) fn plan_addresses(
     before: &DecodedK3sCluster,
     now: &DecodedK3sCluster,
@@ -64,12 +67,13 @@ pub(super) fn plan_addresses(
     shadowed_address_error(before, now, &moved)
 }
 
-/// The cluster with its final addresses, and the servers whose previous members have other ones. `kept` has the addresses of the state.
+/// Checks which moved servers are new machines. Returns the cluster with its final member addresses, and the servers
+/// that get a new member address. `kept` is the planned cluster with the addresses of the state.
 pub(super) async fn resolve_final_addresses(
     connections: &Connections,
     (before, kept): (&DecodedK3sCluster, DecodedK3sCluster),
     planned: &Value,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(DecodedK3sCluster, BTreeSet<String>), Diagnostics> {
     let moved = moved_servers(before, &kept);
     if moved.is_empty() {
@@ -77,14 +81,14 @@ pub(super) async fn resolve_final_addresses(
     }
     let (stored, reached) = (
         member_addresses(before),
-        kept.observe_member_presence(connections, within).await,
+        kept.observe_member_presence(connections, timeout).await,
     );
     let staying = retained_member_addresses(&stored, &moved, &reached);
     let mut diagnostics = Diagnostics::new();
     let now = decode_cluster(planned, &addresses_to_value(&staying), &mut diagnostics).ok_or(diagnostics)?;
     // A lost cluster has to get into the state with its new machines, since it is replaced from there.
-    let lives = reached.values().any(|one| *one != MemberPresence::Absent);
-    if let Some(refusal) = shadowed_address_error(before, &now, &BTreeSet::new()).filter(|_| lives) {
+    let has_live_member = reached.values().any(|one| *one != MemberPresence::Absent);
+    if let Some(refusal) = shadowed_address_error(before, &now, &BTreeSet::new()).filter(|_| has_live_member) {
         return Err(refusal.into());
     }
     let addresses = member_addresses(&now);
@@ -93,7 +97,8 @@ pub(super) async fn resolve_final_addresses(
     Ok((now, renewed))
 }
 
-/// Refuses a change that puts a server at the member address of its neighbour. The addresses of `open` may still change.
+/// An error if the change gives a server a private address that is the member address of a neighbor. The servers in
+/// `open` are exempt, since their member addresses may still change.
 fn shadowed_address_error(
     before: &DecodedK3sCluster,
     now: &DecodedK3sCluster,

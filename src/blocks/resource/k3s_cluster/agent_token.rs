@@ -6,7 +6,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// The length of `agent_token_id`.
+/// The number of characters of `agent_token_id`.
 const ID_LENGTH: usize = 8;
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
@@ -17,7 +17,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
         .then(|| Diagnostic::error("Invalid agent_token", detail).at(K3S_CLUSTER.agent_token()))
 }
 
-/// Plans a new `agent_token_id` for a new token, and says what a change means for agents.
+/// Plans a new `agent_token_id` if the agent token changes, and returns a warning about what the change means for
+/// agents.
 pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
     let (before, after) = (
         prior.get(K3S_CLUSTER.agent_token()),
@@ -37,7 +38,8 @@ pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagno
     warning.map(Diagnostic::from)
 }
 
-/// Gives a new token its name. The name is random, since a digest would let a reader of a plan test guesses.
+/// Generates `agent_token_id` if the plan left it unknown. The ID is random, since a digest would let a reader of a
+/// plan test guesses of the token.
 pub(super) fn generate_token_id(planned: &mut Value) -> Result<(), Diagnostic> {
     if planned.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
         let id: String = random_hex_token()?.chars().take(ID_LENGTH).collect();

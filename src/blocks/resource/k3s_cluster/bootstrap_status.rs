@@ -1,4 +1,5 @@
-//! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
+//! Whether a k3s cluster was bootstrapped. Its state may predate the bootstrap, since a create ends before the servers
+//! start.
 
 use super::{K3sClusterResource, decode_model};
 use crate::backend::k3s::cluster::cleanup::query_bootstrapped;
@@ -8,18 +9,20 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 impl K3sClusterResource {
-    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    /// Whether the cluster was bootstrapped. If the state and the refresh leave that open and the plan depends on it,
+    /// the servers are queried. `None` if it stays unknown.
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match observed_bootstrapped(&self.connections, prior, K3S_CLUSTER.id()) {
             None if plan_depends_on_bootstrap(prior, planned) => {
                 query_bootstrapped(&self.connections, &decode_model(prior).ok()?).await
             }
-            seen => seen,
+            observed => observed,
         }
     }
 }
 
-/// Whether a plan changes anything that hangs on whether the cluster is founded.
+/// Whether the plan changes an attribute whose handling depends on whether the cluster is bootstrapped: its name,
+/// token, datastore or servers.
 pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool {
     let changed = |name: &Field| prior.get(name) != planned.get(name);
     [

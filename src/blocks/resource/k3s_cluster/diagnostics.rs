@@ -21,13 +21,14 @@ use crate::fleet::servers::server_location;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
+/// The errors of a create or update that was refused before anything was written. `checks` is the last preflight check
+/// that failed.
 pub(super) fn reconcile_errors(
     (before, cluster): (&K3sClusterModel, &K3sClusterModel),
-    (obstacle, renewed): (&ReconcileClusterError, &BTreeSet<String>),
+    (loop_error, renewed): (&ReconcileClusterError, &BTreeSet<String>),
     checks: Option<FailedCheck>,
 ) -> Diagnostics {
-    let errors: Diagnostics = match obstacle {
+    let errors: Diagnostics = match loop_error {
         ReconcileClusterError::WrongServerLocations(wrong) => {
             server_location::copied_machines_error(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
                 .unwrap_or_else(|| server_location::misplaced_servers_error(&cluster.name, wrong, &cluster.servers))
@@ -37,7 +38,7 @@ pub(super) fn reconcile_errors(
         | ReconcileClusterError::NotListeningOnNewAddress(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
             let blocked_addresses = (&before.servers, &cluster.servers);
-            address_change::address_change_refusal((Distribution::K3s, &cluster.name), obstacle, blocked_addresses)
+            address_change::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, blocked_addresses)
                 .into_iter()
                 .collect()
         }
@@ -55,10 +56,11 @@ pub(super) fn reconcile_errors(
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
-    errors.with_default_code(obstacle.into())
+    errors.with_default_code(loop_error.into())
 }
 
-/// The errors and warnings about single servers, after a change.
+/// The errors and warnings about individual servers after a create or update: data moved aside, skipped or failed
+/// writes, and cleanups.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
     let at = |server: &str| K3S_CLUSTER.servers().entry_path(server);
     let mut all: Diagnostics =
@@ -80,7 +82,7 @@ pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &Cluste
     all
 }
 
-/// One error for each server that is in the way.
+/// The errors of a refused bootstrap: one for each reason of each server that prevents it.
 fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<BootstrapRefusal>>) -> Diagnostics {
     let name = &cluster.name;
     let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);

@@ -1,4 +1,4 @@
-//! Import of a k3s cluster that this provider made and that no state knows of any more.
+//! Imports a k3s cluster that this provider created and that no state has anymore.
 
 use super::{K3sClusterResource, decode_cluster, set_computed_attributes};
 use crate::blocks::import::import_id;
@@ -15,7 +15,8 @@ pub(super) fn identity_attributes() -> Vec<Attribute> {
     vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
 }
 
-/// The identity of a state. The servers are for the import only: they come and go.
+/// The resource identity of a k3s cluster's state: only its name. `servers` is null, since it serves only the import
+/// and changes over time.
 pub(super) fn identity_from_state(state: &Value) -> Value {
     object!(IDENTITY {
         name: state.get(K3S_CLUSTER.name()).clone(),
@@ -36,7 +37,7 @@ impl K3sClusterResource {
         let Some(decoded) = decode_cluster(&state, &addresses, &mut diagnostics) else {
             return Err(diagnostics);
         };
-        // The read that follows looks at the rules that are in force, and whether the cluster was founded.
+        // The read that follows observes the active rules, and whether the cluster was bootstrapped.
         set_computed_attributes(&mut state, &decoded);
         Ok((state, diagnostics))
     }

@@ -1,4 +1,4 @@
-//! Asks the etcd members of a k3s cluster before a change of its servers.
+//! Queries the etcd members of a k3s cluster before a change of its servers.
 
 use super::server_removal;
 use crate::backend::k3s::cluster::DecodedK3sCluster;
@@ -11,7 +11,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// The members of a state that take no part in their cluster.
+/// Queries the k3s cluster in `state`, and returns the etcd members that are down.
 pub(super) async fn members_down(connections: &Connections, state: &Value) -> Vec<DownMember> {
     let Some(PriorK3sCluster { decoded, .. }) = server_removal::decode_prior_state(state) else {
         return Vec::new();
@@ -32,7 +32,8 @@ pub(super) async fn members_down(connections: &Connections, state: &Value) -> Ve
     .down_members
 }
 
-/// Refuses rules that would cut off voters which neither state nor plan has.
+/// An error if the cluster has voters that neither the state nor the plan has, since the planned nftables rules would
+/// cut them off.
 pub(super) async fn check_no_unknown_voters(
     connections: &Connections,
     before: &PriorK3sCluster,

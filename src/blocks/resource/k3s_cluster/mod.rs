@@ -1,5 +1,5 @@
-//! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
-//! leaves the permit to found it on one server.
+//! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on
+//! every server. For a new cluster, it also leaves a bootstrap permit on one server.
 
 mod addresses;
 mod agent_token;
@@ -63,7 +63,6 @@ pub struct K3sClusterResource {
 }
 
 impl K3sClusterResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -139,10 +138,10 @@ impl K3sClusterResource {
         let change = backend.cluster_change(prior.known(K3S_CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS));
         let session = self.connections.session(decoded.cluster.id());
         let done = reconcile_cluster(&backend, &session, &change, connect_timeout).await;
-        if let Some(obstacle) = &done.error {
+        if let Some(loop_error) = &done.error {
             let errors = diagnostics::reconcile_errors(
                 (backend.prior_cleanup.cluster, &decoded.cluster),
-                (obstacle, &backend.readdressed_servers),
+                (loop_error, &backend.readdressed_servers),
                 backend.failed_final_check.into_inner(),
             );
             return refused(shrinking::add_voter_count_to_errors(
@@ -245,7 +244,7 @@ fn decode_cluster(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics
     }
 }
 
-/// Sets the attributes that are computed from the servers.
+/// Sets the attributes that are computed from the servers: `addresses`, `rules`, `links` and `urls`.
 fn set_computed_attributes(block: &mut Value, decoded: &DecodedK3sCluster) {
     block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
     block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
@@ -357,14 +356,14 @@ impl Resource for K3sClusterResource {
                 diagnostics.push(Warning::EvenServerCount { voters }.into());
             }
         }
-        let founding = prior.known(K3S_CLUSTER.founding());
+        let bootstrap_phase = prior.known(K3S_CLUSTER.founding());
         let now = self.is_bootstrapped_for_plan(&prior, &planned).await;
         let known = with_known_bootstrap_phase(&prior, now);
-        // If in doubt, treat the cluster as founded.
-        let founded = now != Some(false);
+        // If in doubt, treat the cluster as bootstrapped.
+        let bootstrapped = now != Some(false);
         planned.set(
             K3S_CLUSTER.founding(),
-            match founding {
+            match bootstrap_phase {
                 None | Some(NEEDS_NEW_PERMITS) => Value::Unknown,
                 Some(known) => known.into(),
             },
@@ -379,13 +378,13 @@ impl Resource for K3sClusterResource {
                 continue;
             }
             requires_replace.push(attribute.to_path());
-            if founded && after.is_wholly_known() {
+            if bootstrapped && after.is_wholly_known() {
                 diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { attribute }.into());
             }
         }
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
         if let (true, Some(token), Ok(cluster)) = (
-            founded && before.is_some() && before != after,
+            bootstrapped && before.is_some() && before != after,
             after,
             decode_model(&prior),
         ) && !tokens::is_stored_on_any_server(token, &query_versions_and_tokens(&self.connections, &cluster).await)
@@ -407,15 +406,16 @@ impl Resource for K3sClusterResource {
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.session(id);
             session.plans.record_cluster_stays();
-            if founded && k3s::has_embedded_etcd(&prior) == Some(true) {
+            if bootstrapped && k3s::has_embedded_etcd(&prior) == Some(true) {
                 outdated_state::record_cluster_servers(&session, &prior, &planned);
                 let down = Box::pin(members::members_down(&self.connections, &prior));
                 diagnostics.append(machine_replacement::check_quorum_risk(&session, &prior, &planned, down).await);
                 diagnostics.extend(shrinking::warn_if_cluster_shrinks_first(&prior, &planned));
             }
         }
-        // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
-        if now == Some(true) && founding != Some(BOOTSTRAPPED) && plan_depends_on_bootstrap(&prior, &planned) {
+        // Terraform plans again at the apply, in a process that has not refreshed. So values that this process may not
+        // see stay unknown.
+        if now == Some(true) && bootstrap_phase != Some(BOOTSTRAPPED) && plan_depends_on_bootstrap(&prior, &planned) {
             planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }
         PlanResponse {
@@ -448,14 +448,16 @@ impl Resource for K3sClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.planned);
-        self.create_or_update(request, within).await
+        self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout =
+            timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {

@@ -36,7 +36,7 @@ impl K3sClusterResource {
         )
         .await;
         let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
-        let mut unreached = BTreeMap::new();
+        let mut unreachable = BTreeMap::new();
         for (name, outcome) in &observed {
             match outcome {
                 Ok(seen) if decoded.translation.is_some() => {
@@ -96,12 +96,12 @@ impl K3sClusterResource {
                         server: cluster.servers.get(name),
                         consequence,
                     };
-                    diagnostics.append(unseen.report_and_record_error(error, &mut unreached));
+                    diagnostics.append(unseen.report_and_record_error(error, &mut unreachable));
                 }
             }
         }
         if let Some(error) =
-            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreached)
+            unreachable::refuse_if_all_unreachable(&self.connections, &cluster.name, &cluster.servers, &unreachable)
         {
             return (state, error.into());
         }

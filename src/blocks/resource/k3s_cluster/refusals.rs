@@ -1,4 +1,5 @@
-//! The refusals of a k3s cluster that no loop makes. `docs/guides/codes.md` lists their codes.
+//! The refusals that `etcd_k3s_cluster` makes itself, outside the reconcile loops. `docs/guides/codes.md` lists their
+//! codes.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,5 @@
-//! The attribute `rules`: a short digest of each server's nftables rules. The rules themselves grow with the square of the number of servers.
+//! The attribute `rules`: a short digest of each server's nftables rules. The rules themselves grow with the square of
+//! the number of servers.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,19 @@ use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::value::Value;
 
-/// The value for a server that has a `datastore` and no nftables.
+/// The entry in `rules` for a server without nftables, in a cluster that has a `datastore`.
 pub(super) const NFTABLES_UNAVAILABLE: &str = "unavailable";
-/// How much of the digest a plan shows.
+/// How many hexadecimal digits of the digest the attribute `rules` has.
 const DIGEST_LENGTH: usize = 16;
 
-/// The digest of these rules, and nothing for none.
+/// The shortened SHA-256 of a server's nftables rules, or an empty string if there are no rules.
 pub(super) fn digest(rules: &str) -> String {
     let mut digest = HEXLOWER.encode(&Sha256::digest(rules));
     digest.truncate(if rules.is_empty() { 0 } else { DIGEST_LENGTH });
     digest
 }
 
-/// The digest of the rules that each server is to have.
+/// The digest of the desired nftables rules of each server, by server name.
 pub(super) fn desired_digests(decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
     let all = decoded.translation_for_rules().into_iter().flat_map(|all| {
         let names = decoded.topology.servers().keys();
@@ -31,13 +32,14 @@ pub(super) fn desired_digests(decoded: &DecodedK3sCluster) -> BTreeMap<String, V
     all.collect()
 }
 
-/// The same for a plan. With a `datastore`, only the server tells whether it takes new rules.
+/// The planned value of `rules`: the desired digest for each server. With a `datastore`, a digest that changes is
+/// unknown, since only the apply shows whether the server has nftables.
 pub(super) fn planned_digests(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
     let mut all = desired_digests(decoded);
-    for (name, wanted) in all.iter_mut().filter(|_| decoded.pod_translation.is_some()) {
+    for (name, desired) in all.iter_mut().filter(|_| decoded.pod_translation.is_some()) {
         let before = prior.get(K3S_CLUSTER.rules()).entry(name);
-        if before != wanted {
-            *wanted = before
+        if before != desired {
+            *desired = before
                 .as_str()
                 .filter(|text| *text == NFTABLES_UNAVAILABLE)
                 .map_or(Value::Unknown, Value::from);
@@ -46,7 +48,8 @@ pub(super) fn planned_digests(prior: &Value, decoded: &DecodedK3sCluster) -> BTr
     all
 }
 
-/// The same after an apply. The values that the plan knew stay.
+/// The value of `rules` after an apply. Values that the plan knew stay. The others become the desired digest, or
+/// [`NFTABLES_UNAVAILABLE`] for the servers in `without`.
 pub(super) fn applied_digests(
     planned: &Value,
     decoded: &DecodedK3sCluster,
@@ -63,7 +66,7 @@ pub(super) fn applied_digests(
     all
 }
 
-/// State of schema version 0 has the rules themselves.
+/// Upgrades a state of schema version 0, which has the full rules, by replacing them with their digests.
 pub(super) fn upgrade_v0_state(mut state: Json) -> Json {
     let rules = state.get_mut("rules").and_then(Json::as_object_mut);
     for of_server in rules.into_iter().flat_map(|rules| rules.values_mut()) {

@@ -1,4 +1,4 @@
-//! The refusals and warnings about servers that leave the map, or change their names.
+//! The refusals and warnings about servers that are removed from `servers`, or renamed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,10 +24,10 @@ use crate::fleet::servers::{mounts, server_location};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// How long a plan waits for a machine that may hold another name's k3s.
+/// How long a plan waits for a machine that may hold the k3s of another server name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads the state. `None` if there is none.
+/// Decodes the k3s cluster in the prior state. `None` if there is no prior state, or it can't be decoded.
 pub(super) fn decode_prior_state(prior: &Value) -> Option<PriorK3sCluster> {
     if prior.is_null() {
         return None;
@@ -38,7 +38,8 @@ pub(super) fn decode_prior_state(prior: &Value) -> Option<PriorK3sCluster> {
     })
 }
 
-/// Refuses a plan that gives a name to the machine that holds another name's k3s: that one would be deleted before the update could refuse.
+/// Refuses a plan that gives a server's name to a machine that holds the k3s of another name. That k3s would be deleted
+/// before the cluster's update could refuse.
 pub(super) async fn check_shifted_names(
     connections: &Connections,
     prior: &Value,
@@ -73,7 +74,8 @@ pub(super) async fn check_shifted_names(
     })
 }
 
-/// One error for all servers that may not leave the map.
+/// One error for all servers that can't be removed from `servers`, with the steps to resolve it. `None` if no removal
+/// was refused.
 pub(super) fn server_removal_error(
     cluster: &K3sClusterModel,
     refused: &BTreeMap<String, ServerRemovalRefusal>,
@@ -111,7 +113,7 @@ pub(super) fn server_removal_error(
     Some(error.with_default_code(Some(reason.into())))
 }
 
-/// The errors and warnings about servers that were to be cleared.
+/// The errors and warnings from the cleanup of the servers that are removed from the cluster.
 pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome)]) -> Diagnostics {
     let all = left.iter().flat_map(|(name, left)| match left {
         CleanupOutcome::Ran(cleared) => cleanup_report_diagnostics(name, cleared),

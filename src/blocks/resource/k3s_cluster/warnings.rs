@@ -85,7 +85,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Server {server} has no nftables rules for pods");
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            // Terraform would print the line of an attribute that a warning points at, and that line may have the token.
+            // Terraform would print the line of an attribute that a warning points at, and that line may have the
+            // token.
             Warning::AgentTokenSet { cluster_is_new } => {
                 let change = match cluster_is_new {
                     true => "",

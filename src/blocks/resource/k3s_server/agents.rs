@@ -7,10 +7,11 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
-/// The agent token in k3s' long form, which lets an agent verify the servers' CA. The server token has the checksum of that CA.
-pub(super) fn agent_join_token(seen: &K3sInstallation) -> Option<String> {
-    let secret = seen.agent_token.as_ref()?.expose();
-    let token = match seen
+/// The agent token in k3s' long form, which lets an agent verify the servers' CA. The checksum of that CA is taken from
+/// the server token.
+pub(super) fn agent_join_token(observed: &K3sInstallation) -> Option<String> {
+    let secret = observed.agent_token.as_ref()?.expose();
+    let token = match observed
         .join_token
         .as_ref()
         .and_then(|token| token.expose().split_once("::"))
@@ -21,17 +22,18 @@ pub(super) fn agent_join_token(seen: &K3sInstallation) -> Option<String> {
     as_safe_text(token.as_bytes()).is_ok().then_some(token)
 }
 
-/// Whether the server has another agent token than the configuration, or none.
+/// Whether the configured agent token differs from the one in the server's state, or is still unknown.
 pub(super) fn agent_token_differs(prior: &Value, config: &Value) -> bool {
-    let wanted = config.get(K3S_SERVER.cluster().agent_token());
-    wanted.is_unknown()
-        || wanted.as_str().map(TokenFingerprint::from_token)
+    let desired = config.get(K3S_SERVER.cluster().agent_token());
+    desired.is_unknown()
+        || desired.as_str().map(TokenFingerprint::from_token)
             != prior
                 .known(K3S_SERVER.agent_join_token())
                 .map(TokenFingerprint::from_token)
 }
 
-/// Plans `agent_join_token`. Refuses a `cluster` that has lost one of the two attributes of its agent token, as in a module's variable with a type.
+/// Plans `agent_join_token`. Refuses a `cluster` that has only one of `agent_token` and `agent_token_id`, as after it
+/// has passed through a module variable with a type.
 pub(super) fn plan_agent_join_token(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
     let cluster = config.get(K3S_SERVER.cluster());
     let (token, id) = (

@@ -21,17 +21,18 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 impl K3sServerResource {
-    /// Asks the server's etcd how it is, and the others if it does not say. Sets `service` where that tells more.
+    /// Queries the server's etcd member, or the other members if it does not respond, and returns the warnings about
+    /// its health. Updates `service` in `state` if the responses show more than the unit's state.
     pub(super) async fn check_health(
         &self,
         state: &mut Value,
         decoded: &DecodedK3sServer,
         host: &Host,
-        seen: &K3sInstallation,
+        observed: &K3sInstallation,
     ) -> Diagnostics {
-        let mut diagnostics: Diagnostics = writable_binary_warning(decoded, seen).into_iter().collect();
-        let encrypts = seen.configuration.as_deref().map(parse_shared_options);
-        if seen.encryption_config_lacks_key
+        let mut diagnostics: Diagnostics = writable_binary_warning(decoded, observed).into_iter().collect();
+        let encrypts = observed.configuration.as_deref().map(parse_shared_options);
+        if observed.encryption_config_lacks_key
             && encrypts.is_some_and(|options| options.has_value("secrets-encryption", "true"))
             && self
                 .connections
@@ -45,7 +46,7 @@ impl K3sServerResource {
         let Some(all) = &decoded.address_translation else {
             return diagnostics;
         };
-        let tls = match seen.is_running() {
+        let tls = match observed.is_running() {
             true => read_client_certificate(host).await,
             false => borrow_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await,
         };
@@ -61,21 +62,22 @@ impl K3sServerResource {
         );
         let server = &decoded.server.server;
         diagnostics.extend(
-            seen.runs_without_wal
+            observed
+                .runs_without_wal
                 .then(|| MemberWarning::MemberWalDeleted { server }.into()),
         );
-        if seen.is_crash_looping {
+        if observed.is_crash_looping {
             diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
         }
-        if seen.is_running() && !seen.expired_certificates.is_empty() {
-            // Whether there is a quorum no client can tell.
+        if observed.is_running() && !observed.expired_certificates.is_empty() {
+            // With expired certificates, no client can find out whether there is a quorum.
             if ServiceState::Running.is_recorded_in(state) {
                 ServiceState::CertificatesExpired.write_to(state);
             }
-            diagnostics.extend(of_cluster.expired_certificates_warning(server, &seen.expired_certificates));
+            diagnostics.extend(of_cluster.expired_certificates_warning(server, &observed.expired_certificates));
             return diagnostics;
         }
-        let answered = async {
+        let responded = async {
             let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
             InitialResponses::query(
                 &self.connections.session(decoded.etcd_cluster.token()),
@@ -84,12 +86,12 @@ impl K3sServerResource {
             )
             .await
         };
-        let answered = match seen.is_running() {
-            true => answered.await,
+        let responded = match observed.is_running() {
+            true => responded.await,
             false => None,
         };
         let mut damage = None;
-        match answered {
+        match responded {
             Some(InitialResponses {
                 api,
                 status,
@@ -106,10 +108,10 @@ impl K3sServerResource {
                 diagnostics.extend(of_cluster.stalled_writes_warning(write_probe, &status, &members).await);
             }
             None => {
-                if !seen.is_running() && seen.member_id_in_data.is_some() {
+                if !observed.is_running() && observed.member_id_in_data.is_some() {
                     let survey = of_cluster.survey_after_election(server, None).await;
                     damage = survey
-                        .and_then(|survey| survey.detect_own_data_damage((server, false), seen.member_id_in_data));
+                        .and_then(|survey| survey.detect_own_data_damage((server, false), observed.member_id_in_data));
                 }
                 diagnostics.extend(of_cluster.check_quorum().await);
             }
@@ -125,53 +127,54 @@ impl K3sServerResource {
     }
 }
 
-/// Whether k3s has to restart for `flannel-iface`, and the warning about that option.
+/// Returns whether k3s has to restart because its option `flannel-iface` changes, and the warning about that option, if
+/// any.
 pub(super) fn check_flannel_interface(
     decoded: &DecodedK3sServer,
-    seen: &K3sInstallation,
+    observed: &K3sInstallation,
 ) -> (bool, Option<Diagnostic>) {
-    let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
-    let configuration = seen.configuration.as_deref().unwrap_or(&decoded.config_file_text);
-    let wanted = flannel::interface_to_write(&decoded.server, configuration, interfaces);
-    if seen.is_running() && wanted != interfaces.written_flannel_iface.as_deref() {
+    let (server, interfaces) = (&decoded.server.server, &observed.interfaces);
+    let configuration = observed.configuration.as_deref().unwrap_or(&decoded.config_file_text);
+    let desired = flannel::interface_to_write(&decoded.server, configuration, interfaces);
+    if observed.is_running() && desired != interfaces.written_flannel_iface.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         return (
             true,
             Some(Warning::RestartsForDerivedOptions { server, options }.into()),
         );
     }
-    let unset = flannel::needed_interface(&decoded.server, configuration, interfaces).filter(|_| wanted.is_none());
+    let unset = flannel::needed_interface(&decoded.server, configuration, interfaces).filter(|_| desired.is_none());
     (
         false,
         unset.map(|interface| Warning::FlannelOnPublicInterface { server, interface }.into()),
     )
 }
 
-/// A warning if certificates expire soon. Those of etcd that have expired have their own.
-pub(super) fn certificate_expiry_warning(decoded: &DecodedK3sServer, seen: &K3sInstallation) -> Option<Diagnostic> {
-    let expiring = seen
+/// A warning if certificates of k3s expire soon. Expired etcd certificates have a separate warning.
+pub(super) fn certificate_expiry_warning(decoded: &DecodedK3sServer, observed: &K3sInstallation) -> Option<Diagnostic> {
+    let expiring = observed
         .expiring_certificates
-        .filter(|_| seen.is_running() && seen.expired_certificates.is_empty())?;
+        .filter(|_| observed.is_running() && observed.expired_certificates.is_empty())?;
     let (server, expiry_date) = (
         &decoded.server.server,
         OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
             .ok()?
             .date(),
     );
-    Some(match expiring.restart_did_not_renew && !seen.restart_pending {
+    Some(match expiring.restart_did_not_renew && !observed.restart_pending {
         true => Warning::CertificatesNotRenewed { server, expiry_date }.into(),
         false => Warning::CertificatesExpire { server, expiry_date }.into(),
     })
 }
 
-/// A warning if another user can have root run something else than k3s.
-fn writable_binary_warning(decoded: &DecodedK3sServer, seen: &K3sInstallation) -> Option<Diagnostic> {
-    let writable_path = seen.non_root_writable_path.as_ref()?;
+/// A warning if a user other than root can change the k3s binary, which root runs.
+fn writable_binary_warning(decoded: &DecodedK3sServer, observed: &K3sInstallation) -> Option<Diagnostic> {
+    let writable_path = observed.non_root_writable_path.as_ref()?;
     let server = &decoded.server.server;
     Some(Warning::BinaryWritableByOthers { server, writable_path }.into())
 }
 
-/// A warning that the program was replaced by other means.
+/// The warning that the k3s binary on the server was replaced outside of Terraform.
 pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
     let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
     let is_preinstalled = server
@@ -186,7 +189,8 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
     .into()
 }
 
-/// A warning before k3s goes to another minor version.
+/// A warning if the change from the version `from` to `to` upgrades k3s to another minor version, which can't be
+/// undone.
 pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
     let (old_version, new_version) = irreversible_upgrade(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();

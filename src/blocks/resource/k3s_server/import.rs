@@ -1,4 +1,4 @@
-//! Import of a k3s server that this provider made and that no state knows of any more.
+//! Imports a k3s server that this provider created and that no state has anymore.
 
 use super::{K3sServerResource, decode_server, plan_attributes};
 use crate::backend::k3s::server::model;

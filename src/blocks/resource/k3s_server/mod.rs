@@ -1,4 +1,4 @@
-//! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
+//! `etcd_k3s_server`: k3s on one server, with embedded etcd or with an external datastore.
 
 mod agents;
 mod diagnostics;
@@ -63,14 +63,14 @@ use warnings::Warning;
 const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(600);
 const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a refresh waits for an answer of etcd's.
+/// How long a refresh waits for a response from etcd.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct K3sServerResource {
     connections: Arc<Connections>,
 }
 
-/// A server with what follows from it.
+/// A decoded `etcd_k3s_server`: its model, and the values that are derived from it.
 struct DecodedK3sServer {
     server: K3sServerModel,
     topology: Topology,
@@ -82,12 +82,11 @@ struct DecodedK3sServer {
 }
 
 impl K3sServerResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
-    async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn create_or_update(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
         let request = match MemberApplyRequest::new(&self.connections, request) {
             Ok(request) => request,
             Err(refused) => return *refused,
@@ -118,10 +117,10 @@ impl K3sServerResource {
             );
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
-        let sum = [prior, planned]
+        let checksum = [prior, planned]
             .into_iter()
             .find_map(|block| block.known(K3S_SERVER.binary_sha256()));
-        let mut bring_up = K3sServerApply {
+        let mut member_apply = K3sServerApply {
             connections: &self.connections,
             server: &decoded.server,
             topology: &decoded.topology,
@@ -131,15 +130,15 @@ impl K3sServerResource {
             token: token.as_ref(),
             agent_token: agent_token.as_ref(),
             cluster_size: ordering::cluster_size(prior, planned),
-            deadline: Instant::now() + within,
+            deadline: Instant::now() + timeout,
             ownership_claim: &request.ownership_claim,
             prior_version: prior.known(K3S_SERVER.running_version()),
-            expected_binary_and_checksum: planned.known(K3S_SERVER.binary()).zip(sum),
+            expected_binary_and_checksum: planned.known(K3S_SERVER.binary()).zip(checksum),
             planned_restart: plan::planned_restart(prior, planned),
         };
-        let thing = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
+        let entity = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
         let (state, diagnostics) = match request
-            .run_as_owner(thing, Box::pin(bring_up.run()), Result::is_ok)
+            .run_as_owner(entity, Box::pin(member_apply.run()), Result::is_ok)
             .await
         {
             Ok(up) => {
@@ -205,25 +204,26 @@ impl K3sServerResource {
             }
         };
         let binary = decoded.server.binary.clone().unwrap_or_default();
-        let seen = match install::observe_installation(&host, &decoded.server, &binary).await {
-            Ok(seen) => seen,
+        let observed = match install::observe_installation(&host, &decoded.server, &binary).await {
+            Ok(observed) => observed,
             Err(error) => return (state, unknown(&error)),
         };
-        if seen.was_never_installed() {
+        if observed.was_never_installed() {
             return (Value::Null, diagnostics);
         }
-        write_observed_attributes(&mut state, &decoded, &seen);
-        if seen.is_running() && seen.binary_checksum_differs(decoded.server.binary_sha256.as_deref()) {
+        write_observed_attributes(&mut state, &decoded, &observed);
+        if observed.is_running() && observed.binary_checksum_differs(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.write_to(&mut state);
             diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
-        } else if let Some(sum) = &seen.binary_checksum {
-            // The next start takes the program that is there.
-            state.set(K3S_SERVER.binary_sha256(), sum.as_str());
+        } else if let Some(checksum) = &observed.binary_checksum {
+            // The next start runs the binary that is on the server.
+            state.set(K3S_SERVER.binary_sha256(), checksum.as_str());
         }
-        state.set(K3S_SERVER.binary(), seen.binary_path.clone());
-        state.set(K3S_SERVER.configuration(), seen.configuration.clone());
-        // A damaged program tells no version. The data is still of the one that ran last, which the apply installs again.
-        if let Some(version) = seen.version.as_ref().filter(|version| *version != "unknown") {
+        state.set(K3S_SERVER.binary(), observed.binary_path.clone());
+        state.set(K3S_SERVER.configuration(), observed.configuration.clone());
+        // A damaged binary reports no version. The data is still that of the version that ran last, which the apply
+        // installs again.
+        if let Some(version) = observed.version.as_ref().filter(|version| *version != "unknown") {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
         let rotated = tokens::configured_token_differs(
@@ -239,36 +239,40 @@ impl K3sServerResource {
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
-        let (flannel_differs, of_flannel) = health_checks::check_flannel_interface(&decoded, &seen);
+        let (flannel_differs, of_flannel) = health_checks::check_flannel_interface(&decoded, &observed);
         diagnostics.extend(
-            [of_flannel, health_checks::certificate_expiry_warning(&decoded, &seen)]
-                .into_iter()
-                .flatten(),
+            [
+                of_flannel,
+                health_checks::certificate_expiry_warning(&decoded, &observed),
+            ]
+            .into_iter()
+            .flatten(),
         );
-        if seen.restart_pending
+        if observed.restart_pending
             || rotated
             || flannel_differs
-            || (seen.needs_restart_to_renew_certs() && seen.expired_certificates.is_empty())
+            || (observed.needs_restart_to_renew_certs() && observed.expired_certificates.is_empty())
         {
             ServiceState::RestartPending.write_to(&mut state);
         }
-        if seen.member_was_removed {
+        if observed.member_was_removed {
             ServiceState::MemberRemoved.write_to(&mut state);
         }
         if is_superseded_by_newer_object(
             PrivateState::decode(private).object_id.as_ref(),
-            seen.owning_object.as_ref(),
+            observed.owning_object.as_ref(),
         ) {
             ServiceState::OwnedByOtherObject.write_to(&mut state);
         }
-        diagnostics.append(self.check_health(&mut state, &decoded, &host, &seen).await);
+        diagnostics.append(self.check_health(&mut state, &decoded, &host, &observed).await);
         let far_off = clock::clock_skew_warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
         diagnostics.extend(far_off);
         (state, diagnostics)
     }
 }
 
-/// Reads a plan or state. `None` while something is unknown, or where there are errors.
+/// Decodes a plan or state of a k3s server. `None` if a needed value is unknown, or if errors were added to
+/// `diagnostics`.
 fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sServer> {
     let cluster = block.get(K3S_SERVER.cluster());
     let at = K3S_SERVER.cluster().to_path();
@@ -276,7 +280,8 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
     let address_translation = match cluster_model::has_embedded_etcd(cluster)? {
         true => {
             let addresses = cluster.get(K3S_CLUSTER.addresses());
-            // Single addresses that are unknown get stand-ins here. `refine` leaves unknown what follows from them.
+            // Single unknown addresses get placeholders here. `plan_attributes` leaves the values that depend on them
+            // unknown.
             if addresses.is_unknown() {
                 return None;
             }
@@ -297,7 +302,7 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
             return None;
         }
     };
-    // The plan's checks need only know that the token is a new one. `refine` leaves the options unknown.
+    // The plan's checks only need to know that the token is new. `plan_attributes` leaves the options unknown.
     if cluster.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
         server.cluster.agent_token_id = Some("new".to_owned());
     }
@@ -353,7 +358,7 @@ impl Resource for K3sServerResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let (mut planned, mut diagnostics) = plan_attributes(&request.prior, request.planned);
-        // Servers that are to be there have their cluster stay.
+        // A planned server means that its cluster stays.
         if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
             self.connections.session(id).plans.record_cluster_stays();
         }
@@ -386,8 +391,8 @@ impl Resource for K3sServerResource {
             version(&request.prior, K3S_SERVER.running_version()),
             version(&planned, K3S_SERVER.version()),
         ) {
-            if let Err(misstep) = check_upgrade(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
-                diagnostics.push(refusals::version_change_error(&from, &to, &misstep));
+            if let Err(refusal) = check_upgrade(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
+                diagnostics.push(refusals::version_change_error(&from, &to, &refusal));
             }
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),
@@ -456,13 +461,13 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -529,7 +534,7 @@ impl Resource for K3sServerResource {
             && diagnostics.has_errors()
             && let Some(decoded) = decode_server(&request.prior, &mut Diagnostics::new())
         {
-            // The plan for one that is tainted does not get its private state.
+            // The plan of a tainted resource does not get its private state.
             object = self.recorded_owner(&decoded).await;
         }
         ApplyResponse::deleted(request.prior, PrivateState::for_object(object).encode(), diagnostics)

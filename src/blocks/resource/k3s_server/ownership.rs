@@ -1,4 +1,4 @@
-//! The object of Terraform's that a k3s server belongs to.
+//! Which Terraform object owns the k3s on a server.
 
 use super::{DecodedK3sServer, K3sServerResource};
 use crate::backend::k3s::cluster_config_dir;
@@ -9,7 +9,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 
-/// Its servers, for what concerns all kinds of members.
+/// Describes `etcd_k3s_server` to the ownership code that it shares with `etcd_member`.
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_k3s_server",
     cluster_id_field: K3S_CLUSTER.id(),
@@ -37,10 +37,7 @@ impl K3sServerResource {
     }
 
     pub(super) async fn recorded_owner(&self, decoded: &DecodedK3sServer) -> Option<TerraformObjectId> {
-        let folder = cluster_config_dir(&decoded.server.cluster.name);
-        decoded
-            .claim_on_server(&folder)?
-            .recorded_owner(&self.connections)
-            .await
+        let dir = cluster_config_dir(&decoded.server.cluster.name);
+        decoded.claim_on_server(&dir)?.recorded_owner(&self.connections).await
     }
 }

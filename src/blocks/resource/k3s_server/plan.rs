@@ -21,7 +21,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
     } else {
         None
     };
-    let (binary, sum) = decoded
+    let (binary, checksum) = decoded
         .as_ref()
         .and_then(|decoded| binary::desired_path_and_checksum(&decoded.server))
         .unzip();
@@ -35,11 +35,11 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
         planned.get(K3S_SERVER.binary()) == prior.get(K3S_SERVER.binary()) && !prior.get(K3S_SERVER.binary()).is_null();
     planned.set(
         K3S_SERVER.binary_sha256(),
-        match sum.flatten() {
-            // An earlier version of the provider made it, and the next refresh fills it in.
+        match checksum.flatten() {
+            // An earlier version of the provider wrote a state without the checksum. The next refresh fills it in.
             _ if same && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
-            Some(sum) => sum.into(),
-            // The plan accepts a program that was replaced.
+            Some(checksum) => checksum.into(),
+            // The checksum is kept unless a restart is pending, which may accept a replaced binary.
             None if same && !ServiceState::RestartPending.is_recorded_in(prior) => {
                 prior.get(K3S_SERVER.binary_sha256()).clone()
             }
@@ -80,7 +80,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
     if planned.get(K3S_SERVER.join_token()).is_null() {
         planned.set(K3S_SERVER.join_token(), Value::Unknown);
     }
-    // A cluster that is replaced has other authorities.
+    // A replaced cluster has new CAs.
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
     if planned.get(K3S_SERVER.kubeconfig()).is_null() || !same_cluster || api_address(prior) != api_address(&planned) {
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
@@ -94,7 +94,7 @@ fn own_server_entry(block: &Value) -> &Value {
     block.get(K3S_SERVER.cluster().servers()).entry(name)
 }
 
-/// The address in `url` and `kubeconfig`.
+/// The address of this server in its `url` and `kubeconfig`: the public address, or the private one if it has none.
 fn api_address(block: &Value) -> &Value {
     match own_server_entry(block).get(SERVER.public_address()) {
         Value::Null => own_server_entry(block).get(SERVER.private_address()),
@@ -102,7 +102,8 @@ fn api_address(block: &Value) -> &Value {
     }
 }
 
-/// The cluster's plan has no addresses while those of other servers are unknown. A server that stays in its place keeps its own.
+/// The planned `member_address`, taken from the cluster's `addresses`. While those are unknown, a server that keeps its
+/// private address and its cluster keeps its prior member address.
 fn planned_member_address(prior: &Value, planned: &Value) -> Value {
     let [before, after] = [prior, planned].map(|block| own_server_entry(block).get(SERVER.private_address()));
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
@@ -131,7 +132,8 @@ pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart 
     }
 }
 
-/// Refuses ranges of two address families, unless k3s has run with them.
+/// An error if `cluster-cidr` or `service-cidr` has both an IPv4 and an IPv6 range, unless the prior state has the same
+/// value.
 pub(super) fn dual_stack_error(before: Option<&DecodedK3sServer>, now: &DecodedK3sServer) -> Option<Diagnostic> {
     let of = |decoded: &DecodedK3sServer, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
     let option = ["cluster-cidr", "service-cidr"].into_iter().find(|option| {
@@ -141,7 +143,8 @@ pub(super) fn dual_stack_error(before: Option<&DecodedK3sServer>, now: &DecodedK
     Some(K3sServerRefusal::DualStackUnsupported { option }.into())
 }
 
-/// Warns of a restart for options that the user has not written into `config`: they follow from the cluster.
+/// A warning if k3s restarts for options that the provider derives from the cluster, and that the user has not changed
+/// in `config`.
 pub(super) fn derived_options_restart_warning(
     prior: &Value,
     planned: &Value,

@@ -66,8 +66,8 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn version_change_error(from: &str, to: &str, misstep: &VersionRefusal) -> Diagnostic {
-    Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), misstep.to_string())
+pub(super) fn version_change_error(from: &str, to: &str, refusal: &VersionRefusal) -> Diagnostic {
+    Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), refusal.to_string())
         .at(K3S_SERVER.version())
-        .with_default_code(Some(misstep.into()))
+        .with_default_code(Some(refusal.into()))
 }

@@ -18,7 +18,7 @@ pub(super) fn schema() -> Schema {
     }
 }
 
-/// Runs the checks that need only the configuration.
+/// Validates the configuration of a k3s server: the source in `install`, `version`, and the options in `config`.
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = K3S_SERVER.install().to_path();

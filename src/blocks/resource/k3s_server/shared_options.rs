@@ -13,7 +13,8 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
-/// Where the configuration has an option, or would have it.
+/// The attribute path for a diagnostic about a k3s option: its entry in `config`, or `config` itself if the option is
+/// not set there.
 pub(super) fn option_path(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
     let at = K3S_SERVER.config().to_path();
     match config.is_some_and(|config| config.contains_key(option)) {
@@ -22,7 +23,8 @@ pub(super) fn option_path(config: Option<&BTreeMap<String, String>>, option: &st
     }
 }
 
-/// Compares what is planned with what was before, and with what is planned for the other servers.
+/// Compares a server's planned shared options with its prior ones, and with those planned for the other servers of the
+/// cluster.
 pub(super) fn check_shared_options(
     connections: &Connections,
     before: Option<&DecodedK3sServer>,
@@ -41,7 +43,7 @@ pub(super) fn check_shared_options(
     )
 }
 
-/// Identifies the cluster in plans, even before it has an ID.
+/// A key that identifies the cluster across the plans of its servers, even before it has an ID.
 fn cluster_key(cluster: &K3sClusterModel) -> String {
     let addresses = cluster.servers.values().map(|server| {
         let public = server.public_address.as_deref().unwrap_or_default();
@@ -121,35 +123,43 @@ mod tests {
         let others = BTreeMap::from([("a1".to_owned(), nothing.clone())]);
 
         let changed = config("service-cidr", "10.96.0.0/16");
-        let said = compare_shared_options("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
-        let said: Vec<&Diagnostic> = said.iter().collect();
-        assert_eq!(said.len(), 1, "{said:?}");
-        assert_eq!(said[0].path, Some(Path::from_attribute("config").key("service-cidr")));
-        assert_eq!(said[0].code, Some("k3s-fixed-option-changed"));
+        let reported = compare_shared_options("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
+        let reported: Vec<&Diagnostic> = reported.iter().collect();
+        assert_eq!(reported.len(), 1, "{reported:?}");
+        assert_eq!(
+            reported[0].path,
+            Some(Path::from_attribute("config").key("service-cidr"))
+        );
+        assert_eq!(reported[0].code, Some("k3s-fixed-option-changed"));
 
         let differs = config("flannel-backend", "host-gw");
-        let said = compare_shared_options("b1", Some(&differs), &of(&differs), None, &others);
-        assert!(said.has_errors() && said.iter().count() == 1);
+        let reported = compare_shared_options("b1", Some(&differs), &of(&differs), None, &others);
+        assert!(reported.has_errors() && reported.iter().count() == 1);
         // A server that is planned later has not written it.
-        let said = compare_shared_options(
+        let reported = compare_shared_options(
             "b1",
             None,
             &nothing,
             None,
             &BTreeMap::from([("a1".to_owned(), of(&differs))]),
         );
-        assert!(said.has_errors() && said.iter().all(|one| one.path == Some(Path::from_attribute("config"))));
+        assert!(
+            reported.has_errors()
+                && reported
+                    .iter()
+                    .all(|one| one.path == Some(Path::from_attribute("config")))
+        );
 
-        let said = compare_shared_options("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
-        assert!(!said.has_errors() && said.iter().count() == 1, "a warning");
-        let said = compare_shared_options(
+        let reported = compare_shared_options("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
+        assert!(!reported.has_errors() && reported.iter().count() == 1, "a warning");
+        let reported = compare_shared_options(
             "b1",
             None,
             &of(&config("flannel-external-ip", "true")),
             Some(&nothing),
             &BTreeMap::new(),
         );
-        assert!(said.iter().any(|one| one.code == Some("flannel-unencrypted")));
+        assert!(reported.iter().any(|one| one.code == Some("flannel-unencrypted")));
         assert!(compare_shared_options("b1", None, &nothing, Some(&nothing), &others).is_empty());
     }
 }

@@ -10,25 +10,25 @@ use crate::config::schema::k3s::K3S_SERVER;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 
-/// Writes the observed state into the attributes.
-pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sServer, seen: &K3sInstallation) {
-    let service = match seen.service_state() {
+/// Writes what was observed on the server into `state`: the service's state, the kubeconfig and the join tokens.
+pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sServer, observed: &K3sInstallation) {
+    let service = match observed.service_state() {
         unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
         unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
     };
     service.write_to(state);
-    if let Some(kubeconfig) = &seen.kubeconfig {
+    if let Some(kubeconfig) = &observed.kubeconfig {
         let here = format!("https://127.0.0.1:{API_PORT}");
         state.set(
             K3S_SERVER.kubeconfig(),
             kubeconfig.expose().replace(&here, &decoded.api_url),
         );
     }
-    state.set(K3S_SERVER.agent_join_token(), agents::agent_join_token(seen));
-    // Where the token is never stored this, which has it, isn't either.
-    if let Some(token) = &seen.join_token
+    state.set(K3S_SERVER.agent_join_token(), agents::agent_join_token(observed));
+    // If the cluster's token is never stored, `join_token` isn't either, since it contains that token.
+    if let Some(token) = &observed.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
         && as_safe_text(token.expose().as_bytes()).is_ok()
     {
@@ -36,13 +36,13 @@ pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sS
     }
 }
 
-/// The state of a server that was brought up.
+/// The state of a k3s server after a successful create or update.
 pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: &K3sServerOutcome) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
-    let sum = state.get(K3S_SERVER.binary_sha256()).clone();
+    let checksum = state.get(K3S_SERVER.binary_sha256()).clone();
     state.set(K3S_SERVER.binary_sha256(), up.binary.checksum.clone());
     write_observed_attributes(&mut state, decoded, &up.installation);
     // Values that the plan left unchanged must stay unchanged.
@@ -50,7 +50,7 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
         (K3S_SERVER.join_token(), token),
         (K3S_SERVER.agent_join_token(), agent_token),
         (K3S_SERVER.kubeconfig(), kubeconfig),
-        (K3S_SERVER.binary_sha256(), sum),
+        (K3S_SERVER.binary_sha256(), checksum),
     ] {
         if !before.is_unknown() {
             state.set(name, before);
@@ -64,8 +64,9 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
     state.unknown_as_null()
 }
 
-/// The state after a change that did not reach the server. None if the change is to more than its knowledge of the others. The next refresh that reaches it
-/// finds its previous options, and the plan shows them.
+/// The state to store if an update could not reach the server. `None` if the update can't be postponed, because it
+/// changes more than the server's list of the other servers. The next refresh that reaches the server finds its old
+/// options, and the plan shows them.
 pub(super) fn state_if_postponable(prior: &Value, planned: &Value) -> Option<Value> {
     let name = planned.known(K3S_SERVER.server())?;
     let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();

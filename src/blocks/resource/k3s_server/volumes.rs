@@ -1,4 +1,4 @@
-//! The plan's warning that a delete takes the server's local volumes along.
+//! The plan's warning that a delete also removes the server's local volumes.
 
 use super::warnings::Warning;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -7,7 +7,7 @@ use crate::fleet::terraform_command::replaces_k3s_server;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-/// The server of a state whose delete takes its volumes.
+/// The server's name, if `on_destroy` is `delete_data`, so that a delete removes its local volumes.
 fn server_if_deleting_data(state: &Value) -> Option<&str> {
     let deletes = state.known(K3S_SERVER.on_destroy()) == Some("delete_data");
     state.known(K3S_SERVER.server()).filter(|_| deletes)
@@ -22,7 +22,8 @@ fn keeps_data_on_destroy(planned: &Value) -> bool {
     planned.known(K3S_SERVER.on_destroy()) == Some("keep_data")
 }
 
-/// The private state of a create. A replacement keeps the volumes if either the state or the configuration says so.
+/// Adds a flag to the private state of a create if `on_destroy` is `keep_data`. A replacement then keeps the volumes if
+/// either the state or the configuration has `keep_data`.
 pub(super) fn with_keep_data_flag(prior: &Value, planned: &Value, private: Vec<u8>) -> Vec<u8> {
     match prior.is_null() && keeps_data_on_destroy(planned) {
         true => PrivateState::decode(&private)
@@ -32,8 +33,9 @@ pub(super) fn with_keep_data_flag(prior: &Value, planned: &Value, private: Vec<u
     }
 }
 
-/// Terraform plans a replacement twice, and shows only the warnings of the first plan. That one can't see `replace_triggered_by`, so the plan that sets
-/// `delete_data` warns too.
+/// Warns of deleted volumes in a plan that replaces the server, or that sets `delete_data`. Terraform plans a
+/// replacement twice, and shows only the warnings of the first plan. That plan can't see `replace_triggered_by`, which
+/// is why setting `delete_data` warns too.
 pub(super) fn plan_warning(prior: &Value, planned: &Value) -> Diagnostics {
     match server_if_deleting_data(prior) {
         None => delete_warning(planned),

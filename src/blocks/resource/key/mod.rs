@@ -28,7 +28,7 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
 const ENTITY_KIND: &str = "key";
-/// How often a change is tried while other writers get in between.
+/// How often the write or delete of a key is tried, if concurrent writers make its transaction fail.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
 pub struct KeyResource {
@@ -45,10 +45,10 @@ impl KeyResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let thing = AccessEntity::from_block(ENTITY_KIND, state);
+        let entity = AccessEntity::from_block(ENTITY_KIND, state);
         let (there, private) = tokio::try_join!(
             api.get_key_entry(key_name(state), REFRESH_TIMEOUT),
-            thing.refreshed_private_state(&api, &request.private)
+            entity.refreshed_private_state(&api, &request.private)
         )?;
         let Some(there) = there else { return Ok(None) };
         let before = PrivateState::decode(&request.private);
@@ -96,18 +96,18 @@ impl KeyResource {
         let api = &TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
+        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let noted = thing.read_owner_record(api).await?.map_or(0, |note| note.revision);
-            if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
+            let noted = entity.read_owner_record(api).await?.map_or(0, |note| note.revision);
+            if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
                 return Ok(());
             }
-            if thing.is_being_replaced(private) {
-                return Ok(thing.leave_to_successor(api).await?);
+            if entity.is_being_replaced(private) {
+                return Ok(entity.leave_to_successor(api).await?);
             }
-            let both = [(key_name(prior), None), (thing.claim_key(), None)];
+            let both = [(key_name(prior), None), (entity.claim_key(), None)];
             if api
-                .compare_and_swap(&[(thing.claim_key(), noted)], &both, REFRESH_TIMEOUT)
+                .compare_and_swap(&[(entity.claim_key(), noted)], &both, REFRESH_TIMEOUT)
                 .await?
                 .is_some()
             {

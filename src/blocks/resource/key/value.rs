@@ -22,7 +22,7 @@ fn value_bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Opt
         .or_else(|| decode_base64(block.known(base64)?))
 }
 
-/// The value that plans and the state show.
+/// The key's value from `value` or `value_base64`, which plans and the state show. `None` for a write-only secret.
 pub(super) fn public_value(block: &Value) -> Option<Vec<u8>> {
     value_bytes(block, KEY.value(), KEY.value_base64())
 }
@@ -31,7 +31,8 @@ pub(super) fn write_only_value(config: &Value) -> Option<Vec<u8>> {
     value_bytes(config, KEY.value_wo(), KEY.value_base64_wo())
 }
 
-/// Whether the planned value may be written. With `ignore_changes` it comes from the state, where an earlier provider may have altered it.
+/// Whether the planned value is known to be byte-exact, so that it may be written. With `ignore_changes` it comes from
+/// the state, where an earlier provider version may have altered it.
 pub(super) fn planned_value_is_exact(request: &ApplyRequest) -> bool {
     public_value(&request.planned) == public_value(&request.config)
         || PrivateState::decode(&request.private).has_flag(PrivateFlag::StoresExactValue)
@@ -57,7 +58,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     Some(error_diagnostic("The key's value is too large", &refusal).at(KEY.value()))
 }
 
-/// Refuses what a refresh could not read back.
+/// Refuses a key and value that together are too large for a refresh to read back.
 pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
     match key.len() + value.len() {
         size if size > MAX_LISTING_BYTES => Err(AccessRefusal::ValueTooLarge(size).into()),
@@ -65,7 +66,8 @@ pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
     }
 }
 
-/// Plans `value_base64` where the configuration has none. A configuration has no value at all if `ignore_changes` gave it the null of the state.
+/// Plans `value_base64` if the configuration does not set it: null, or the prior value if the configuration has no
+/// value at all. That happens if `ignore_changes` has copied the state's null.
 pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Value) {
     if config.get(KEY.value_base64()).is_null() {
         let has_none = [KEY.value(), KEY.value_wo(), KEY.value_base64_wo()]
@@ -80,7 +82,8 @@ pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Val
     }
 }
 
-/// A secret stays out of the state. Its drift is another revision, and shows as a version that is missing.
+/// Returns `state` with the value and revision that the key has in etcd. A secret stays out of the state: if its
+/// revision has changed, `value_wo_version` becomes null, so that the plan shows the drift.
 pub(super) fn refreshed_state(
     mut state: Value,
     there: &KeyEntry,

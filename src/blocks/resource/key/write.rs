@@ -1,4 +1,5 @@
-//! Writes a key. Its value and the note of its owner change in one transaction. So if both have the same revision, Terraform wrote the value.
+//! Writes a key. Its value and its ownership claim change in one transaction. So if both have the same revision,
+//! Terraform wrote the value.
 
 use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::access::claims::{EntityClaim, OwnerRecord};
@@ -15,7 +16,8 @@ use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 pub(super) struct WriteOutcome {
-    /// The revision for the state. `None` if the key does not have the planned value: the next refresh then finds the drift, also of a secret.
+    /// The key's revision to store in the state. `None` if the key does not have the planned value, so that the next
+    /// refresh finds the drift, even of a secret.
     pub revision: Option<i64>,
     pub warnings: Diagnostics,
 }
@@ -25,10 +27,10 @@ pub(super) async fn write_key_and_claim(
     request: &ApplyRequest,
     claim: &mut EntityClaim<'_>,
 ) -> Result<WriteOutcome, AccessError> {
-    let (key, occasion) = (key_name(&request.planned), change_trigger(request));
+    let (key, trigger) = (key_name(&request.planned), change_trigger(request));
     let secret = value::write_only_value(&request.config);
     let is_secret = secret.is_some();
-    let wanted =
+    let desired =
         secret.or_else(|| value::public_value(&request.planned).filter(|_| value::planned_value_is_exact(request)));
     let (note_key, object) = (claim.entity().claim_key().to_owned(), claim.object().to_string());
     for _ in 0..MAX_WRITE_ATTEMPTS {
@@ -42,36 +44,36 @@ pub(super) async fn write_key_and_claim(
         );
         // An ephemeral secret may differ in each run.
         let is_untouched =
-            is_secret && occasion != ChangeTrigger::ValueChanged && request.prior.known(KEY.revision()) == revision;
+            is_secret && trigger != ChangeTrigger::ValueChanged && request.prior.known(KEY.revision()) == revision;
         let found = match &there {
             None => ObservedKey::Missing,
-            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => ObservedKey::SameValue,
+            Some(there) if is_untouched || (desired.is_some() && there.value == desired) => ObservedKey::SameValue,
             Some(_) => ObservedKey::DifferentValue,
         };
         let owner = key_owner(claim, note.as_ref(), there.as_ref());
-        let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
+        let mut observed = vec![(note_key.as_str(), noted.unwrap_or(0))];
         let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
         let mut warnings = Vec::new();
-        let step = decide_key_step(occasion, found, owner);
-        match (step, &wanted) {
+        let step = decide_key_step(trigger, found, owner);
+        match (step, &desired) {
             (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
-            (KeyStep::WriteValueAndClaim, Some(wanted)) => {
-                value::check_size(key, wanted)?;
-                changes.push((key, Some(wanted)));
+            (KeyStep::WriteValueAndClaim, Some(desired)) => {
+                value::check_size(key, desired)?;
+                changes.push((key, Some(desired)));
                 // A planned change overwrites whatever the key has, however often an application writes it.
-                seen.extend((occasion != ChangeTrigger::ValueChanged).then_some((key, revision.unwrap_or(0))));
+                observed.extend((trigger != ChangeTrigger::ValueChanged).then_some((key, revision.unwrap_or(0))));
             }
             (KeyStep::WriteValueAndClaim, None) => warnings.push(AccessWarning::KeyNotWritten { key }),
             (KeyStep::WriteClaimOnly | KeyStep::NoChange, _) => {
-                let is_news = found == ObservedKey::DifferentValue && occasion != ChangeTrigger::Reclaim;
+                let is_news = found == ObservedKey::DifferentValue && trigger != ChangeTrigger::Reclaim;
                 warnings.extend(is_news.then_some(AccessWarning::KeyValueDiffers { key }));
             }
         }
         let mut revision = revision.filter(|_| found == ObservedKey::SameValue);
         if step != KeyStep::NoChange {
-            let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
-            let changed = match api.compare_and_swap(&seen, &changes, REFRESH_TIMEOUT).await {
+            let size = key.len() + desired.as_ref().map_or(0, Vec::len);
+            let changed = match api.compare_and_swap(&observed, &changes, REFRESH_TIMEOUT).await {
                 Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
                 changed => changed?,
             };
@@ -81,7 +83,7 @@ pub(super) async fn write_key_and_claim(
         }
         let is_taken = owner == KeyOwner::OtherResource
             && found != ObservedKey::Missing
-            && occasion != ChangeTrigger::ClusterDataReplaced;
+            && trigger != ChangeTrigger::ClusterDataReplaced;
         warnings.extend(is_taken.then_some(AccessWarning::KeyTakenFromOtherResource { key }));
         let warnings = warnings
             .into_iter()
@@ -92,7 +94,8 @@ pub(super) async fn write_key_and_claim(
     Err(AccessRefusal::KeyContended.into())
 }
 
-/// A value that only changes its form, such as from base64 to text, is no new value.
+/// Why the apply writes the key: a create, a new value, replaced cluster data, or only to renew its claim. A value that
+/// only changes its form, such as from base64 to text, does not count as new.
 fn change_trigger(request: &ApplyRequest) -> ChangeTrigger {
     let (prior, planned) = (&request.prior, &request.planned);
     let is_new = value::public_value(prior) != value::public_value(planned)
@@ -123,7 +126,8 @@ fn key_owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<
     }
 }
 
-/// An import would show a secret in the plan.
+/// The refusal to overwrite a key that Terraform does not manage. It advises an import, except for a secret, which an
+/// import would show in the plan.
 fn key_exists_refusal(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
     let (key, cluster) = (key_name(&request.planned), request.planned.known(KEY.cluster().name()));
     let advice = match is_secret {

@@ -1,4 +1,4 @@
-//! The addresses and ports that differ from those in the state.
+//! Finds the addresses and ports of a member and its peers that differ from those in the state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::core::topology::Topology;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// Compares with the state before: the addresses that the member dialled, and the servers.
+/// Compares the planned topology with the prior state, and returns which peers have moved, whether the member itself
+/// has, and which peer ports change.
 pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, prior: &Value) -> AddressChanges {
     let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
     let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
@@ -36,8 +37,8 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
     let mut moved_peers = peer_endpoints(&member.server, topology);
     moved_peers.retain(|name, _| {
         let host = |all: &BTreeMap<&str, &str>| Some(host_and_port(all.get(name.as_str())?)?.0.to_owned());
-        // Behind a NAT whose address is the same as before, the machine that it leads to may be at another one. A port that changes is
-        // no move: etcd learns of it by the member list.
+        // Behind a NAT whose address stays, the machine's private address may have changed. A changed port is not a
+        // move: etcd learns of it from the member list.
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
     let previous_peer_ports = before.iter().filter_map(|(name, url)| {
@@ -57,7 +58,7 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
     }
 }
 
-/// Host and port of a URL of `initial-cluster`.
+/// Splits a peer URL of `initial-cluster` into its host and port.
 fn host_and_port(url: &str) -> Option<(&str, u16)> {
     let (host, port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some((host, port.parse().ok()?))

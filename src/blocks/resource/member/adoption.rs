@@ -1,4 +1,4 @@
-//! The plan of a member of an adopted cluster. An import sees no configuration, so the plan looks at the old service once more.
+//! Plans a member of an adopted cluster. An import sees no configuration, so the plan observes the old service again.
 
 pub(crate) mod warnings;
 
@@ -25,18 +25,20 @@ use crate::plugin::value::{Value, from_value};
 use warnings::Warning;
 
 impl MemberResource {
-    /// Chooses the data directory, and says what the hand-over would lose or open. If the server is not known or not reached, Terraform's second plan
-    /// does that. If the old service can't be adopted now, the apply says why.
+    /// Chooses the data directory of a member in an adopted cluster, and reports which settings the hand-over would
+    /// lose and which ports it would open. If the server is unknown or unreachable, Terraform's second plan does that.
+    /// If the old service can't be adopted, the apply reports why.
     pub(super) async fn plan_adoption(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
-        let (cluster, wanted) = (planned.get(MEMBER.cluster()).clone(), config.get(MEMBER.data_dir()));
-        let is_new = prior.is_null() && wanted.is_null();
+        let (cluster, desired) = (planned.get(MEMBER.cluster()).clone(), config.get(MEMBER.data_dir()));
+        let is_new = prior.is_null() && desired.is_null();
         let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
             return Diagnostics::new();
         };
         if !(is_new || drift::is_adoption_not_begun(prior)) {
             return Diagnostics::new();
         }
-        // Both plans have to choose the same directory, so the first one asks the imported server if the planned one is not known yet.
+        // Both plans have to choose the same directory, so the first plan queries the imported server if the planned
+        // one is not known yet.
         let Some((server, host)) = self.connect_to_first_known_server([planned, prior]).await else {
             return Diagnostics::new();
         };
@@ -46,16 +48,19 @@ impl MemberResource {
             }
             return Diagnostics::new();
         }
-        let Ok(sight) = foreign_service::observe_foreign_service(&host, name, service, wanted.as_str()).await else {
+        let Ok(observation) = foreign_service::observe_foreign_service(&host, name, service, desired.as_str()).await
+        else {
             return Diagnostics::new();
         };
         match (
-            &sight.chosen_data_dir,
-            sight.adoptable_member(service, &server),
+            &observation.chosen_data_dir,
+            observation.adoptable_member(service, &server),
             ClusterName::parse(name),
         ) {
-            (Some(chosen), ..) if wanted.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
-            (None, Ok((old, _)), Ok(name)) => return plan_hand_over(&server.name, &name, sight, &old, planned, wanted),
+            (Some(chosen), ..) if desired.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
+            (None, Ok((old, _)), Ok(name)) => {
+                return plan_hand_over(&server.name, &name, observation, &old, planned, desired);
+            }
             _ => {}
         }
         Diagnostics::new()
@@ -73,22 +78,23 @@ impl MemberResource {
     }
 }
 
-/// Plans a hand-over that has not begun. `wanted` is the configuration's `data_dir`.
+/// Plans a hand-over from the old service that has not begun: chooses the data directory, and returns the adoption's
+/// refusals and warnings. `desired` is the configuration's `data_dir`.
 fn plan_hand_over(
     server: &str,
     cluster: &ClusterName,
-    sight: ObservedForeignService,
+    observation: ObservedForeignService,
     old: &ForeignMember,
     planned: &mut Value,
-    wanted: &Value,
+    desired: &Value,
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
-    match sight.data_dir.choose_destination(cluster, wanted.as_str()) {
+    match observation.data_dir.choose_destination(cluster, desired.as_str()) {
         Err(reason) => findings.push(MemberBlockRefusal::AdoptionDataDirUnusable { server, reason }.into()),
-        Ok(place) if wanted.is_null() => planned.set(MEMBER.data_dir(), place),
+        Ok(place) if desired.is_null() => planned.set(MEMBER.data_dir(), place),
         Ok(_) => {}
     }
-    let repair_commands = sight
+    let repair_commands = observation
         .etc_dir_permissions
         .as_ref()
         .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
@@ -101,8 +107,13 @@ fn plan_hand_over(
     }));
     findings.extend(check_lost_options(server, &old.config, planned));
     findings.extend(lost_revocations_error(server, old, planned));
-    let paths = sight.data_dir.path.as_deref().zip(planned.known(MEMBER.data_dir()));
-    let (data_dir_move, dropped_unit_settings) = (paths.filter(|(from, to)| from != to), &sight.extra_unit_settings);
+    let paths = observation
+        .data_dir
+        .path
+        .as_deref()
+        .zip(planned.known(MEMBER.data_dir()));
+    let (data_dir_move, dropped_unit_settings) =
+        (paths.filter(|(from, to)| from != to), &observation.extra_unit_settings);
     findings.push(
         Warning::AdoptionNeedsPreparation {
             server,
@@ -117,14 +128,15 @@ fn plan_hand_over(
         findings.extend(closed_listeners_warning(old, own));
     }
     let installation = OtherInstallation {
-        has_package: sight.has_etcd_package,
-        data_dir: sight.data_dir.path,
+        has_package: observation.has_etcd_package,
+        data_dir: observation.data_dir.path,
     };
     findings.extend(other_installation_warnings(&installation, planned, false));
     findings.into_iter().collect()
 }
 
-/// The old options that `config` lacks. Without `config`, the user has not decided about them yet.
+/// Reports the options of the old service that `config` lacks. This is a warning if `config` is set, and a refusal if
+/// it is not, since the user has not decided about them yet.
 fn check_lost_options(server: &str, old: &BTreeMap<String, String>, planned: &Value) -> Option<Diagnostic> {
     let config = planned.get(MEMBER.config());
     let is_kept =
@@ -140,7 +152,7 @@ fn check_lost_options(server: &str, old: &BTreeMap<String, String>, planned: &Va
     }
 }
 
-/// A string of Terraform's language.
+/// Quotes and escapes `text` as a string literal of Terraform's language.
 fn hcl_string_literal(text: &str) -> String {
     serde_json::Value::from(text)
         .to_string()
@@ -148,7 +160,8 @@ fn hcl_string_literal(text: &str) -> String {
         .replace("%{", "%%{")
 }
 
-/// Without TLS, everybody who reaches a port has all data. So no member may come to listen at more addresses without a word.
+/// Warns or refuses if a member without TLS would listen on more addresses after its adoption. Without TLS, anyone who
+/// reaches a port has access to all data.
 fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
     let listened = |urls: &[ListenUrl], at: Option<IpAddr>| {
         urls.iter()
@@ -192,7 +205,7 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
     )
 }
 
-/// The addresses at which clients reach the old service, and will not reach the member.
+/// A warning about the addresses on which the old service listens for clients, and the adopted member will not.
 fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
     let new = client_listen_addresses(server, old.uses_tls);
     let stays = |url: &&ListenUrl| {
@@ -221,7 +234,8 @@ fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diag
     })
 }
 
-/// The old lists stay in force until the hand-over, and `tls.revoked` from then on.
+/// An error if the old service has certificate revocation lists, and `tls.revoked` is not set. The old lists apply
+/// until the hand-over, and only `tls.revoked` afterward.
 fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
     let tls = planned.get(MEMBER.cluster().tls());
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
@@ -235,7 +249,8 @@ fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) ->
     })
 }
 
-/// Warns of what another installation of etcd can do to the data and the binary of a member. `is_there`: the data is in `data_dir` already.
+/// Warns if another installation of etcd on the server can damage the member's data or replace its binary.
+/// `data_is_there` is true if the data is in `data_dir` already.
 pub(super) fn other_installation_warnings(
     installation: &OtherInstallation,
     block: &Value,
@@ -269,30 +284,30 @@ mod tests {
     #[test]
     fn lost_options_are_refused_unless_config_is_set() {
         let old = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
-        let said = |config: Value| check_lost_options("a1", &old, &Value::object([("config", config)]));
-        let refused = said(Value::Null).unwrap();
+        let reported = |config: Value| check_lost_options("a1", &old, &Value::object([("config", config)]));
+        let refused = reported(Value::Null).unwrap();
         assert_eq!(refused.code, Some("adoption-options-lost"));
         assert!(
             refused.detail.contains(r#""quota-backend-bytes" = "$${8}""#),
             "{refused:?}"
         );
         assert_eq!(
-            said(Value::Map(BTreeMap::new())).unwrap().code,
+            reported(Value::Map(BTreeMap::new())).unwrap().code,
             Some("adoption-options-left-out")
         );
-        assert!(said(Value::object([("quota-backend-bytes", "9".into())])).is_none());
-        assert!(said(Value::Unknown).is_none());
+        assert!(reported(Value::object([("quota-backend-bytes", "9".into())])).is_none());
+        assert!(reported(Value::Unknown).is_none());
     }
 
     #[test]
     fn revoked_certificates_are_not_accepted_again() {
         let options = [("client-crl-file".to_owned(), "/etc/crl.der".to_owned())];
         let old = ForeignMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
-        let said = |tls: Value| {
+        let reported = |tls: Value| {
             lost_revocations_error("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]))
         };
-        assert_eq!(said(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
-        assert!(said(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
+        assert_eq!(reported(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
+        assert!(reported(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The create or update of a member, from Terraform's request to its response. [`MemberApply::run`] is the step that changes the server.
+//! The create or update of a member, from Terraform's request to its response. [`MemberApply::run`] is the step that
+//! changes the server.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -31,18 +32,18 @@ use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 impl MemberResource {
-    pub(super) async fn create_or_update(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
-        let change = match MemberChange::decode(&self.connections, request, within) {
+    pub(super) async fn create_or_update(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
+        let change = match MemberChange::decode(&self.connections, request, timeout) {
             Ok(change) => change,
             Err(refused) => return *refused,
         };
         change.announce_incoming_member();
         let keys = self.ca_keys(&change.request.config, change.member());
-        let mut bring_up = change.member_apply(&keys);
-        match change.run_with_claim(&mut bring_up).await {
+        let mut member_apply = change.member_apply(&keys);
+        match change.run_with_claim(&mut member_apply).await {
             Ok(up) => {
-                let alarms = self.alarm_warnings_after_apply(&change, &bring_up, &up).await;
-                change.success_response(&bring_up, &up, alarms)
+                let alarms = self.alarm_warnings_after_apply(&change, &member_apply, &up).await;
+                change.success_response(&member_apply, &up, alarms)
             }
             Err(error @ MemberApplyError::Interrupted { is_running: true }) => change.interrupted_response(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed_response(&error),
@@ -65,12 +66,12 @@ impl MemberResource {
     async fn alarm_warnings_after_apply(
         &self,
         change: &MemberChange<'_>,
-        bring_up: &MemberApply<'_>,
+        member_apply: &MemberApply<'_>,
         up: &MemberOutcome,
     ) -> Diagnostics {
-        match bring_up.etcd_client() {
-            // A founder without a quorum has nothing to say yet.
-            Ok(etcd_client) if up.responded_with_quorum || !bring_up.verify_peer_connections => {
+        match member_apply.etcd_client() {
+            // An initial member without a quorum can't report alarms yet.
+            Ok(etcd_client) if up.responded_with_quorum || !member_apply.verify_peer_connections => {
                 Box::pin(self.alarm_warnings(&change.decoded, etcd_client, up.status.as_ref())).await
             }
             _ => Diagnostics::new(),
@@ -89,7 +90,7 @@ impl<'a> MemberChange<'a> {
     fn decode(
         connections: &'a Connections,
         request: ApplyRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Self, Box<ApplyResponse>> {
         let mut request = MemberApplyRequest::new(connections, request)?;
         snapshots::plan_default_directory(&request.config, &mut request.planned);
@@ -98,7 +99,7 @@ impl<'a> MemberChange<'a> {
         let mut decoded =
             decode_member(planned).map_err(|diagnostics| Box::new(request.failure_response(diagnostics)))?;
         if !planned.get(MEMBER.certificate_serials()).is_unknown() {
-            // A certificate that has become due since the plan waits for the next one, unless it has expired.
+            // A certificate that has become due since the plan is left to the next plan, unless it has expired.
             decoded.member.renew_before = Some("0s".to_owned());
         }
         snapshots::add_bucket_secret_key(&mut decoded.member, config);
@@ -108,7 +109,7 @@ impl<'a> MemberChange<'a> {
         Ok(Self {
             request,
             decoded,
-            deadline: Instant::now() + within,
+            deadline: Instant::now() + timeout,
         })
     }
 
@@ -116,7 +117,7 @@ impl<'a> MemberChange<'a> {
         &self.decoded.member
     }
 
-    /// Tells the deletes of this process that the server gets a member.
+    /// Records in the cluster's session that this server gets a member, for the deletes that run in this process.
     fn announce_incoming_member(&self) {
         let session = self.request.connections.session(self.member().cluster.token());
         session.member_changes.announce_incoming(&self.member().server);
@@ -153,7 +154,7 @@ impl<'a> MemberChange<'a> {
         // Changing a running, verified member does not affect its connections to peers.
         let verified = ServiceState::Running.is_recorded_in(&self.request.prior)
             && !self.request.private.has_flag(PrivateFlag::CreateNotVerified);
-        // One that may have joined again is asked who it is now.
+        // A member that may have rejoined is queried for its current ID.
         !verified
             || self.request.planned.get(MEMBER.member_id()).is_unknown()
             || drift::has_copied_data(&self.request.prior)
@@ -164,10 +165,10 @@ impl<'a> MemberChange<'a> {
             && self.request.prior.get(MEMBER.cluster().token()) == self.request.planned.get(MEMBER.cluster().token())
     }
 
-    async fn run_with_claim(&self, bring_up: &mut MemberApply<'_>) -> Result<MemberOutcome, MemberApplyError> {
-        let thing = member_resource_key(self.member().cluster.token(), &self.member().server);
+    async fn run_with_claim(&self, member_apply: &mut MemberApply<'_>) -> Result<MemberOutcome, MemberApplyError> {
+        let entity = member_resource_key(self.member().cluster.token(), &self.member().server);
         self.request
-            .run_as_owner(thing, Box::pin(bring_up.run()), |outcome| {
+            .run_as_owner(entity, Box::pin(member_apply.run()), |outcome| {
                 matches!(outcome, Ok(_) | Err(MemberApplyError::Interrupted { is_running: true }))
             })
             .await
@@ -175,12 +176,12 @@ impl<'a> MemberChange<'a> {
 
     fn success_response(
         &self,
-        bring_up: &MemberApply<'_>,
+        member_apply: &MemberApply<'_>,
         up: &MemberOutcome,
         mut diagnostics: Diagnostics,
     ) -> ApplyResponse {
         let member = self.member();
-        if let Some(snapshot_file) = bring_up.earlier_cluster_snapshot.get()
+        if let Some(snapshot_file) = member_apply.earlier_cluster_snapshot.get()
             && self.should_report_once("earlier snapshots")
         {
             let cluster = &member.cluster.name;
@@ -194,7 +195,7 @@ impl<'a> MemberChange<'a> {
             &member.server,
             &up.verification.health_warnings,
         ));
-        // Otherwise the refresh or the plan of this run has warned.
+        // Otherwise the refresh or the plan of this run has warned already.
         if self.request.prior.is_null() || drift::has_reconnect_service_drift(&self.request.prior) {
             diagnostics.append(side_services::side_service_warnings(
                 &self.decoded,
@@ -222,7 +223,8 @@ impl<'a> MemberChange<'a> {
         }
     }
 
-    /// A running member belongs in the state, and an error would make Terraform replace it.
+    /// The response to an apply that was stopped after etcd had started: a state and a warning. A running member
+    /// belongs in the state, and an error would make Terraform replace it.
     fn interrupted_response(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.unknown_as_null();
         let issued = self.request.prior.get(MEMBER.certificates_issued()).clone();
@@ -244,7 +246,8 @@ impl<'a> MemberChange<'a> {
             && plan::only_peer_settings_change(&self.request.prior, &self.request.planned)
     }
 
-    /// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
+    /// The response to an update that is postponed because the server is unreachable. It stores the planned state, with
+    /// a private flag that the server's peer addresses are out of date.
     fn postponed_response(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned.clone();
         for name in [
@@ -269,11 +272,11 @@ impl<'a> MemberChange<'a> {
         }
     }
 
-    fn private_state_after_apply(&self, answered: bool) -> PrivateState {
+    fn private_state_after_apply(&self, responded: bool) -> PrivateState {
         self.request
             .ownership_claim
             .private_state()
-            .with_flag_set_to(self.had_quorum() || answered, PrivateFlag::HadQuorum)
+            .with_flag_set_to(self.had_quorum() || responded, PrivateFlag::HadQuorum)
     }
 
     fn should_report_once(&self, message: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The keys of the authorities that a member is given: its own, the cluster's, or the provider's.
+//! Finds the CAs' private keys for a member: in its own arguments, in its cluster, or in the provider's configuration.
 
 use super::MemberResource;
 use super::model::MemberModel;
@@ -19,7 +19,8 @@ impl MemberResource {
         CaKeys { peer, client }
     }
 
-    /// Whether it has both keys. `None` if that depends on a value that is not known yet.
+    /// Whether the private keys of both the peer CA and the client CA are available. `None` if that depends on a value
+    /// that is not known yet.
     pub(super) fn has_both_ca_keys(&self, config: &Value, cluster: &str) -> Option<bool> {
         let both = self.ca_key_candidates(config, cluster);
         if both.iter().any(|sources| sources.iter().all(Value::is_null)) {
@@ -29,21 +30,22 @@ impl MemberResource {
         both.iter().all(is_given).then_some(true)
     }
 
-    /// For peers and for clients, each in the order in which they count.
+    /// The possible values of the peer CA's key and of the client CA's key, each in order of precedence: from the
+    /// member, from its cluster, and from the provider's configuration.
     fn ca_key_candidates(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
         let [peer, client] = match self.connections.ca_keys_if_known(cluster) {
             Some(given) => [given.peer_private_key, given.client_private_key].map(Value::from),
             None => [Value::Unknown, Value::Unknown],
         };
-        let authorities = config.get(MEMBER.cluster().certificate_authorities());
+        let cas = config.get(MEMBER.cluster().certificate_authorities());
         [
             (MEMBER.peer_ca_private_key_wo(), AUTHORITIES.peer(), peer),
             (MEMBER.client_ca_private_key_wo(), AUTHORITIES.client(), client),
         ]
         .map(|(own, kind, of_provider)| {
-            let of_cluster = match authorities.is_unknown() || authorities.get(kind).is_unknown() {
+            let of_cluster = match cas.is_unknown() || cas.get(kind).is_unknown() {
                 true => Value::Unknown,
-                false => authorities.get(kind).get(AUTHORITY.private_key()).clone(),
+                false => cas.get(kind).get(AUTHORITY.private_key()).clone(),
             };
             [config.get(own).clone(), of_cluster, of_provider]
         })

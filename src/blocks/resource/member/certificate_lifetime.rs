@@ -13,46 +13,50 @@ use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, parse};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// A server that shows other certificates at each refresh must not fill the state.
+/// The size at which `certificates_issued` stops growing, so that a server that reports different certificates at each
+/// refresh can't fill the state.
 const MAX_RECORDED_CERTIFICATES: usize = 2000;
 
-/// Whether a certificate in the state does not end when the cluster's setting wants it to.
+/// Whether the expiry of a certificate in the state does not match the planned `tls.certificate_lifetime`: it is later
+/// than that lifetime allows, or, without the setting, earlier than its CA's expiry.
 pub(super) fn lifetime_differs(prior: &Value, planned: &Value) -> bool {
-    let wanted = planned
+    let desired = planned
         .known(MEMBER.cluster().tls().certificate_lifetime())
         .and_then(parse_certificate_lifetime);
     let kinds = [
         (CERTIFICATES.peer(), AUTHORITIES.peer()),
         (CERTIFICATES.client(), AUTHORITIES.client()),
     ];
-    kinds.into_iter().any(|(kind, authority)| {
-        let authority = planned.get(MEMBER.cluster().certificate_authorities()).get(authority);
-        let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
+    kinds.into_iter().any(|(kind, ca)| {
+        let ca = planned.get(MEMBER.cluster().certificate_authorities()).get(ca);
+        let ca = ca.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
         let end = prior
             .get(MEMBER.certificate_expiry())
             .known(kind)
             .and_then(parse_rfc3339);
-        end.zip(authority).is_some_and(|(end, authority)| match wanted {
+        end.zip(ca).is_some_and(|(end, ca)| match desired {
             Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW_ALLOWANCE,
-            None => end < authority.not_after,
+            None => end < ca.not_after,
         })
     })
 }
 
-/// Announces certificates that last as long as their authority, where the user has not changed the setting.
+/// The warning that the new certificates last as long as their CA, although the user has not changed
+/// `tls.certificate_lifetime`. `None` if the lifetime is set, or during a CA rotation.
 pub(super) fn lifetime_extended_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_unset = |block: &Value| block.get(MEMBER.cluster().tls().certificate_lifetime()).is_null();
     let cluster = planned.known(MEMBER.cluster().name())?;
     // A rotation issues other certificates anyway, and its new CAs end later than the present certificates.
-    let authorities = MEMBER.cluster().certificate_authorities();
+    let cas = MEMBER.cluster().certificate_authorities();
     let rotates = [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().any(|kind| {
-        let [before, after] = [prior, planned].map(|block| block.get(authorities).get(kind));
+        let [before, after] = [prior, planned].map(|block| block.get(cas).get(kind));
         before.get(AUTHORITY.certificate()) != after.get(AUTHORITY.certificate())
     });
     (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
 }
 
-/// The record of `before` without what has expired, and with these certificates in PEM.
+/// The new value of `certificates_issued`: the entries of the state `before` and the given PEM `certificates`, without
+/// those that have expired.
 pub(super) fn updated_certificates_issued(before: &Value, certificates: &BTreeMap<String, String>) -> Value {
     let mut all = before.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
     let leaves = certificates

@@ -1,4 +1,5 @@
-//! `cipher-suites` against the members' certificates. These have ECDSA keys, and with TLS 1.2 the suite has to name the kind of key.
+//! Checks the option `cipher-suites` against the members' certificates. These have ECDSA keys, and with TLS 1.2 the
+//! suite has to name the type of key.
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
@@ -10,7 +11,8 @@ use crate::plugin::value::Value;
 const CIPHER_SUITES_OPTION: &str = "cipher-suites";
 const TLS_MAX_VERSION_OPTION: &str = "tls-max-version";
 
-/// A refusal if the member speaks no later TLS than 1.2, and else a warning for its clients.
+/// Reports a `cipher-suites` option that has RSA suites and no ECDSA suite. This is a refusal if the member is limited
+/// to TLS 1.2, and else a warning about its TLS 1.2 clients.
 pub(super) fn check_cipher_suites(planned: &Value) -> Option<Diagnostic> {
     let options = planned.get(MEMBER.config());
     let suites = options.entry(CIPHER_SUITES_OPTION).as_str()?;

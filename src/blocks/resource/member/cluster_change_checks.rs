@@ -33,7 +33,7 @@ pub(super) async fn check_plan(connections: &Connections, prior: &Value, planned
 async fn check_restart_and_join_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.major_minor().1);
     let token = planned.known(MEMBER.cluster().token())?;
-    // After a recovery or a restore, the cluster has other members than the state.
+    // After a recovery or a restore, the cluster has other members than the state has.
     if prior.known(MEMBER.cluster().token()) != Some(token) {
         return None;
     }
@@ -45,15 +45,16 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             .known(SERVER.outbound_only())
             == Some(true)
     };
-    // The others dial its new address from the start of the apply, and reach it only after its restart.
+    // The other members dial this server's new address from the start of the apply, and reach it only after its
+    // restart.
     if is_linked(planned) && !is_linked(prior) {
         let change = format!("`outbound_only` and `peer_port` of {server}");
         if let Some(refusal) = refuse_join_during_change(&session, prior, planned, &change) {
             return Some(refusal);
         }
     }
-    let wanted = minor(planned, MEMBER.version())?;
-    match wanted.cmp(&minor(prior, MEMBER.running_version())?) {
+    let desired = minor(planned, MEMBER.version())?;
+    match desired.cmp(&minor(prior, MEMBER.running_version())?) {
         Ordering::Equal => None,
         Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
             refuse_join_during_change(&session, prior, planned, "`version`")
@@ -63,7 +64,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             let staying = query_remaining_members(connections, prior, planned)
                 .await
                 .unwrap_or_default();
-            match can_join_without_restart(wanted, &staying) {
+            match can_join_without_restart(desired, &staying) {
                 true => None,
                 false => refuse_swap_with_restart(&session, prior, planned, "`version`"),
             }
@@ -71,7 +72,8 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     }
 }
 
-/// A member's plan does not get the states of the others, and the apply of a saved plan has no refresh.
+/// Queries the versions of the members whose servers stay in the cluster. They have to be queried, since a member's
+/// plan does not get the other members' states, and the apply of a saved plan has no refresh.
 async fn query_remaining_members(
     connections: &Connections,
     prior: &Value,
@@ -86,14 +88,15 @@ async fn query_remaining_members(
     let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, READ_TIMEOUT)
         .await
         .ok()?;
-    let answers = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
-    answers
+    let responses = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
+    responses
         .iter()
         .map(|(name, _, status)| version_report(*name == member.server, status))
         .collect()
 }
 
-/// Only a cluster that was bootstrapped empty compacts by default: the history in a snapshot may be needed.
+/// A warning if a new member of a restored cluster has no compaction option. Only a cluster that was bootstrapped empty
+/// compacts by default, since the history in a snapshot may be needed.
 fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()

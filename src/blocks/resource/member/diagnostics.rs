@@ -17,7 +17,8 @@ use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// Members that were down before this one was changed are not its fault, and not to be passed over.
+/// A warning about the members that were already down before the member on `server` was changed, so that the
+/// connections to them were not verified. Empty if there are none.
 pub(super) fn others_not_verified_warning(server: &str, unverified_members: &[String]) -> Diagnostics {
     if unverified_members.is_empty() {
         return Diagnostics::new();
@@ -29,7 +30,8 @@ pub(super) fn others_not_verified_warning(server: &str, unverified_members: &[St
     .into()
 }
 
-/// A warning where a peer that moved could not be dialled at its new address.
+/// A warning if the member could not dial moved peers at their new addresses. Empty if `peer_messages`, which describe
+/// those peers, is empty.
 pub(super) fn peers_not_dialed_warning(member: &MemberModel, peer_messages: &[String]) -> Diagnostics {
     if peer_messages.is_empty() {
         return Diagnostics::new();
@@ -38,7 +40,8 @@ pub(super) fn peers_not_dialed_warning(member: &MemberModel, peer_messages: &[St
     Diagnostic::from(Warning::MovedPeersNotDialed { server, peer_messages }).into()
 }
 
-/// The error with the attribute that it is about. One that has a `prior` state and was not changed may well be up.
+/// Renders the error of a member's create or update as a diagnostic, at the attribute that it concerns. The summary
+/// says "is not up" only if there is no `prior` state, since an existing member may still be running.
 pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
     let setting = match error {
@@ -97,7 +100,8 @@ pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &Membe
         .with_default_code(Some(error.code()))
 }
 
-/// Where that is on the server which a refusal speaks of, and what the state adds to it.
+/// The sentences that follow a refusal's message: the paths on the server that it concerns, a command to run, or a step
+/// for Terraform's state. Empty if there is nothing to add.
 fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
     let (cluster, data) = (&member.cluster.name, member.data_dir());
     match refusal {

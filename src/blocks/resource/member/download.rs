@@ -1,4 +1,5 @@
-//! The plan's check that a server can download etcd. It only warns, since another resource of the same apply may install what is missing.
+//! The plan's check that a server can download etcd. It only warns, since another resource of the same apply may
+//! install what is missing.
 
 use super::warnings::Warning;
 use super::{READ_TIMEOUT, plan};
@@ -12,7 +13,8 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
-/// Asks only a machine that has answered in this run. For any other, the plan during the apply asks.
+/// A warning if the member's server lacks the programs to download and unpack etcd. Only a machine that has responded
+/// in this run is checked. For any other, the plan during the apply checks.
 pub(super) async fn check_download_tools(
     connections: &Connections,
     prior: &Value,
@@ -46,7 +48,7 @@ pub(super) async fn check_download_tools(
     })
 }
 
-/// The member's server, if the plan knows which machine that is, and the machine has answered in this run.
+/// The member's server, if the plan knows which machine that is, and the machine has responded in this run.
 pub(super) fn responding_server(connections: &Connections, planned: &Value) -> Option<ServerModel> {
     let server = planned
         .get(MEMBER.cluster().servers())

@@ -1,4 +1,5 @@
-//! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and an apply empties it.
+//! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and
+//! an apply empties it.
 
 mod sentences;
 
@@ -11,20 +12,21 @@ use crate::core::membership::damage::DataDamage;
 use crate::etcd::reconnect;
 use crate::plugin::value::Value;
 
-// The parts of a member that are no files.
+// The keys in `drift` for the parts of a member that are not files.
 const MEMBER_LIST_KEY: &str = "member list";
 const MEMBER_ID_KEY: &str = "member ID";
 const PEER_URL_KEY: &str = "peer URL";
 const OWNER_OBJECT_KEY: &str = "object";
 const SERVER_KEY: &str = "server";
 
-/// Whether the member was imported and its foreign service has it still, though that may be stopped by now. `state` is that of the last refresh.
-pub(super) fn awaits_adoption(state: &Value, seen: &ObservedMemberServer) -> bool {
-    seen.cluster_token.is_none()
-        && (seen.foreign_service_is_running() || (is_adoption_pending(state) && seen.foreign_service.is_some()))
+/// Whether the member was imported and still belongs to its old service, even if that service is stopped. `state` is
+/// that of the last refresh.
+pub(super) fn awaits_adoption(state: &Value, observed: &ObservedMemberServer) -> bool {
+    observed.cluster_token.is_none()
+        && (observed.foreign_service_is_running() || (is_adoption_pending(state) && observed.foreign_service.is_some()))
 }
 
-/// Notes that the data of the member is wrong in a way that a plan shows nowhere else.
+/// Adds an entry to `drift` if `damage` is data that was copied from another server, which no other attribute shows.
 pub(super) fn record_copied_data(state: &mut Value, damage: &DataDamage) {
     if let DataDamage::CopiedFromOtherServer { source_server } = damage {
         let text = format!("is that of the member on {source_server}, whose data was copied");
@@ -36,19 +38,19 @@ pub(super) fn record_copied_data(state: &mut Value, damage: &DataDamage) {
     }
 }
 
-/// Notes that the member belongs to another object; the next apply makes it this one's again.
+/// Adds an entry to `drift` for a member that another Terraform object has claimed. The next apply claims it back.
 pub(super) fn record_other_owner(state: &mut Value) {
     add_entry(state, OWNER_OBJECT_KEY, DriftKind::OwnedByOtherResource);
 }
 
-/// Notes that the cluster's member list does not have the member.
+/// Adds an entry to `drift` for a member that is missing from the cluster's member list.
 pub(super) fn record_removed_from_cluster(state: &mut Value) {
     add_entry(state, MEMBER_LIST_KEY, DriftKind::RemovedFromMemberList);
 }
 
-/// Notes the peer URLs that the cluster's member list has of the member, if `wanted` is not the only one.
-pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], wanted: &str) {
-    if listed != [wanted.to_owned()] {
+/// Adds an entry to `drift` if the member's peer URLs in the member list, `listed`, are not exactly the `desired` one.
+pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], desired: &str) {
+    if listed != [desired.to_owned()] {
         let text = format!("is {} in the member list", listed.join(", "));
         add_entry(
             state,
@@ -58,26 +60,26 @@ pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], wan
     }
 }
 
-/// The drift of an unreachable server that lacks the last changes.
+/// The value of `drift` for an unreachable server on which the last apply could not write its changes.
 pub(super) fn unreachable_server_drift() -> Value {
     let mut drift = Drift::default();
     drift.insert(SERVER_KEY, DriftKind::ServerUnreachable);
     attribute_value(drift)
 }
 
-/// The drift of an imported member that still runs as this service.
+/// The value of `drift` for an imported member that still runs as the old `service`.
 pub(super) fn not_adopted_drift(service: &str) -> Value {
     let mut drift = Drift::default();
     drift.insert(service, DriftKind::NotAdopted);
     attribute_value(drift)
 }
 
-/// Whether the last refresh saw that the member's data is another server's member's.
+/// Whether the last refresh found that the member's data was copied from the member of another server.
 pub(super) fn has_copied_data(state: &Value) -> bool {
     has_any_kind(state, &[DriftKind::CopiedData])
 }
 
-/// Whether an apply that ends the drift of `state` may make the member another one of the cluster's.
+/// Whether the apply that repairs the drift in `state` may make the member join the cluster again, with a new ID.
 pub(super) fn needs_rejoin(state: &Value) -> bool {
     has_any_kind(
         state,
@@ -89,12 +91,12 @@ pub(super) fn needs_rejoin(state: &Value) -> bool {
     )
 }
 
-/// Whether the member list has another peer URL of the member.
+/// Whether the last refresh found a different peer URL for the member in the cluster's member list.
 pub(super) fn has_peer_url_mismatch(state: &Value) -> bool {
     has_any_kind(state, &[DriftKind::ListedPeerUrlDiffers])
 }
 
-/// Whether an apply that ends the drift of `state` may leave another program there.
+/// Whether the apply that repairs the drift in `state` may install a different etcd binary.
 pub(super) fn needs_binary_reinstall(state: &Value) -> bool {
     has_any_kind(
         state,
@@ -106,17 +108,18 @@ pub(super) fn needs_binary_reinstall(state: &Value) -> bool {
     )
 }
 
-/// Whether the member of `state` still has to be adopted from its foreign service.
+/// Whether the member in `state` still has to be adopted from its old service, even if the adoption has begun.
 pub(super) fn is_adoption_pending(state: &Value) -> bool {
     has_any_kind(state, &[DriftKind::NotAdopted, DriftKind::AdoptionUnfinished])
 }
 
-/// The same, if nothing of that has begun. Its data directory can still be chosen then.
+/// Whether the member in `state` has to be adopted, and no step of the adoption has begun. Only then can its data
+/// directory still be chosen.
 pub(super) fn is_adoption_not_begun(state: &Value) -> bool {
     has_any_kind(state, &[DriftKind::NotAdopted])
 }
 
-/// Whether an apply that ends the drift of `state` issues certificates.
+/// Whether the apply that repairs the drift in `state` issues certificates.
 pub(super) fn needs_new_certificates(state: &Value) -> bool {
     has_any_kind(
         state,
@@ -128,7 +131,8 @@ pub(super) fn needs_new_certificates(state: &Value) -> bool {
     )
 }
 
-/// Whether all drift of `state` may wait for a server that is down: the server was not reached, or lacks the service for silent connections.
+/// Whether the repair of all drift in `state` can wait while the server is down. That holds if the only entries are an
+/// unreachable server and the service that closes silent connections.
 pub(super) fn can_be_postponed(state: &Value) -> bool {
     let (service, mut drift) = (
         reconnect_service_key(state),
@@ -139,7 +143,8 @@ pub(super) fn can_be_postponed(state: &Value) -> bool {
     })
 }
 
-/// Whether an apply that ends the drift of `state` changes the service for silent connections.
+/// Whether the drift in `state` has an entry for the service that closes silent connections, so that the apply changes
+/// that service.
 pub(super) fn has_reconnect_service_drift(state: &Value) -> bool {
     !state.get(MEMBER.drift()).entry(&reconnect_service_key(state)).is_null()
 }
@@ -148,7 +153,7 @@ fn reconnect_service_key(state: &Value) -> String {
     reconnect::unit_name(state.known(MEMBER.cluster().name()).unwrap_or_default())
 }
 
-/// The attribute.
+/// Converts `drift` to the value of the attribute `drift`: a map from each part of the member to its difference.
 pub(super) fn attribute_value(drift: Drift) -> Value {
     Value::Map(
         drift
@@ -158,20 +163,21 @@ pub(super) fn attribute_value(drift: Drift) -> Value {
     )
 }
 
-/// Notes one difference in a state that has others.
+/// Adds one difference to the attribute `drift` of `state`, and keeps the other entries.
 pub(super) fn add_entry(state: &mut Value, part: &str, difference: impl Into<DriftEntry>) {
     let mut drift = state.known(MEMBER.drift()).cloned().unwrap_or_default();
     drift.insert(part.to_owned(), difference.into().to_string().into());
     state.set(MEMBER.drift(), drift);
 }
 
-/// The kinds that a state has; `None` for the code `unknown`, and for the codes of a newer provider.
+/// The kind of each entry in the state's `drift`. An item is `None` for the code `unknown`, and for the codes of a
+/// newer provider.
 fn drift_kinds(state: &Value) -> impl Iterator<Item = Option<DriftKind>> {
     let drift = state.known(MEMBER.drift()).into_iter().flatten();
     drift.map(|(_, value)| value.as_str().and_then(DriftKind::from_drift_value))
 }
 
-/// Whether a state has one of these.
+/// Whether the state's `drift` has an entry of one of the kinds in `any`.
 fn has_any_kind(state: &Value, any: &[DriftKind]) -> bool {
     drift_kinds(state).flatten().any(|kind| any.contains(&kind))
 }

@@ -8,13 +8,14 @@ use crate::etcd::version::{MinorVersion, Version};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-/// Refuses what does not work with it.
+/// Adds an error for each part of the plan that does not work with etcd 3.4.
 pub(super) fn check_compatibility(planned: &Value, diagnostics: &mut Diagnostics) {
     check_source_address(planned, diagnostics);
     check_links_and_dns_names(planned, diagnostics);
 }
 
-/// etcd 3.4 has only one certificate for both directions, and compares the address that it is shown from with it.
+/// Refuses etcd 3.4 if the server connects to its peers from an address that the configuration lacks. etcd 3.4 has one
+/// certificate for both directions, and compares a connection's source address with it.
 fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
     let (Some(server), Some(Ok(version))) = (
         planned.known(MEMBER.server()),
@@ -41,8 +42,9 @@ fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
     );
 }
 
-/// etcd 3.4 compares the address that a connection comes from with the certificate. By a link that is the own server's, and one that changes is in no
-/// certificate.
+/// Refuses etcd 3.4 if a server is `outbound_only`, or has a DNS name as its public address. etcd 3.4 compares a
+/// connection's source address with the peer's certificate. Over a link, that address is the receiving server's own,
+/// and a changing address is in no certificate.
 fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
     let version = planned.known(MEMBER.version()).map(Version::parse);
     let servers = planned.get(MEMBER.cluster().servers());

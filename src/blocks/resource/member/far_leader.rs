@@ -8,7 +8,8 @@ use crate::core::reconcile::session::Session;
 use crate::etcd::api::Status;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The refresh of the nearer member warns, so the command names a member that has just answered.
+/// A warning if `member` is much nearer to a majority than the leader is, at most once in a run. The refresh of the
+/// nearer member warns, so that the advised command names a member that has just responded.
 pub(super) fn far_leader_warning(
     session: &Session,
     member: &MemberModel,

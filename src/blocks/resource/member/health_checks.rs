@@ -24,13 +24,13 @@ use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a process that was started a moment ago may take to answer, or to end.
+/// How long a refresh waits for an etcd process that has just started to respond, or to exit.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The outcome of waiting for a process that did not answer at first.
+/// The outcome of waiting for an etcd process that did not respond at first.
 pub(super) enum StartupOutcome {
     Responded(Box<InitialResponses>),
-    /// It has ended, and systemd starts another one.
+    /// The etcd process has exited, and systemd starts another one.
     Exited,
     Unresponsive,
 }
@@ -42,7 +42,7 @@ pub(super) struct MemberHealthChecks<'a> {
 }
 
 impl MemberHealthChecks<'_> {
-    /// A warning if certificates of the member have ended.
+    /// A warning if certificates of the member have expired.
     pub(super) fn expired_certificates_warning(
         &self,
         ended: &BTreeMap<&'static str, OffsetDateTime>,
@@ -51,7 +51,7 @@ impl MemberHealthChecks<'_> {
             .expired_certificates_warning(&self.decoded.member.server, ended)
     }
 
-    /// Of a member whose service does not run.
+    /// The warnings for a member whose service is not running: that the cluster has no quorum, if so.
     pub(super) async fn stopped_member_warnings(&self) -> Diagnostics {
         self.cluster_health_checks().check_quorum().await.into_iter().collect()
     }
@@ -62,15 +62,16 @@ impl MemberHealthChecks<'_> {
             .await
     }
 
-    /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
+    /// Examines a running member that does not respond. Returns the warnings, and the service state to record if the
+    /// other members have a quorum.
     pub(super) async fn diagnose_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
         let of_cluster = self.cluster_health_checks();
-        let standing = of_cluster.observe_member_states().await;
-        let has_quorum = standing.has_quorum();
+        let member_states = of_cluster.observe_member_states().await;
+        let has_quorum = member_states.has_quorum();
         if has_quorum == Some(false) {
             return (
                 None,
-                of_cluster.no_quorum_warning(&standing).await.into_iter().collect(),
+                of_cluster.no_quorum_warning(&member_states).await.into_iter().collect(),
             );
         }
         let server = &self.decoded.member.server;
@@ -86,11 +87,11 @@ impl MemberHealthChecks<'_> {
                 },
             },
         );
-        // A member may be silent for lack of a quorum, and then nothing is wrong with it.
+        // A member may not respond for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Unresponsive), warning.into())
     }
 
-    /// Whether a running member that does not answer has another member's data. Only its log can tell.
+    /// The damage, if a running member that does not respond has another member's data. Only its log shows that.
     pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
         let DecodedMember {
             member,
@@ -98,39 +99,46 @@ impl MemberHealthChecks<'_> {
             layout,
             ..
         } = self.decoded;
-        let look = ObserveOptions {
+        let probe = ObserveOptions {
             read_member_id_from_wal: true,
             ..ObserveOptions::default()
         };
-        let seen = observe::observe(host, member, layout, look).await.ok()?;
-        // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
-        copied_data::detect_copy_on_server(member, topology, &seen, None)
+        let observed = observe::observe(host, member, layout, probe).await.ok()?;
+        // A survey would wait for this member again. If the others have a quorum, the plan shows it as unresponsive
+        // anyway.
+        copied_data::detect_copy_on_server(member, topology, &observed, None)
     }
 
-    /// Connecting and asking may each take `within`.
-    pub(super) async fn query_member(&self, within: Duration) -> Option<Box<InitialResponses>> {
+    /// Queries the member for its status and member list. `None` if it does not respond. Connecting and querying may
+    /// each take the whole `timeout`.
+    pub(super) async fn query_member(&self, timeout: Duration) -> Option<Box<InitialResponses>> {
         let api = self
             .etcd_client
-            .member_api(&self.decoded.member.server, within)
+            .member_api(&self.decoded.member.server, timeout)
             .await
             .ok()?;
         let session = self.connections.session(self.decoded.member.cluster.token());
-        InitialResponses::query(&session, api, within).await.map(Box::new)
+        InitialResponses::query(&session, api, timeout).await.map(Box::new)
     }
 
-    /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
-    pub(super) async fn wait_for_response_or_exit(&self, host: &Host, seen: &ObservedMemberServer) -> StartupOutcome {
+    /// Waits until an etcd process that has just started responds or exits. A process that exits during this wait is in
+    /// a crash loop.
+    pub(super) async fn wait_for_response_or_exit(
+        &self,
+        host: &Host,
+        observed: &ObservedMemberServer,
+    ) -> StartupOutcome {
         let until = Instant::now() + STARTUP_TIMEOUT;
         loop {
-            if let Some(answer) = self.query_member(QUERY_TIMEOUT).await {
-                return StartupOutcome::Responded(answer);
+            if let Some(response) = self.query_member(QUERY_TIMEOUT).await {
+                return StartupOutcome::Responded(response);
             }
             if let Ok(process) = observe::observe_process(host, &self.decoded.layout, QUERY_TIMEOUT).await
-                && process != seen.process
+                && process != observed.process
             {
                 return StartupOutcome::Exited;
             }
-            if !seen.started_recently
+            if !observed.started_recently
                 || Instant::now() >= until
                 || self
                     .connections
@@ -155,23 +163,23 @@ impl MemberHealthChecks<'_> {
         }
     }
 
-    /// A warning if the member's process ends again and again.
-    pub(super) async fn detect_crash_loop(&self, host: &Host, seen: &ObservedMemberServer) -> Option<Diagnostic> {
+    /// A warning if the member's process keeps exiting, and the member does not respond with a leader.
+    pub(super) async fn detect_crash_loop(&self, host: &Host, observed: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded.member.server;
-        if !seen.is_crash_looping || self.responds_with_leader(server).await {
+        if !observed.is_crash_looping || self.responds_with_leader(server).await {
             return None;
         }
         Some(self.crash_loop_warning(host).await)
     }
 
-    /// Of a member whose process has ended, or ends again and again.
+    /// The warning for a member whose process has exited, or keeps exiting.
     pub(super) async fn crash_loop_warning(&self, host: &Host) -> Diagnostic {
         self.cluster_health_checks()
             .crash_loop_warning(host, &self.decoded.member.server)
             .await
     }
 
-    /// A warning if the member's data is wrong, with what to do.
+    /// The warning that the member's data is damaged or belongs to another member, with advice on how to replace it.
     pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
         let server = &self.decoded.member.server;
         let advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
@@ -179,7 +187,7 @@ impl MemberHealthChecks<'_> {
     }
 
     async fn responds_with_leader(&self, server: &str) -> bool {
-        let answer = self.etcd_client.query_status(server, QUERY_TIMEOUT).await;
-        answer.is_ok_and(|(_, status)| status.has_leader())
+        let response = self.etcd_client.query_status(server, QUERY_TIMEOUT).await;
+        response.is_ok_and(|(_, status)| status.has_leader())
     }
 }

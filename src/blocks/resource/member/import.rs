@@ -1,4 +1,4 @@
-//! Import of a member that this provider made and that no state knows of any more.
+//! Imports a member from its server, if no state has it.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,8 @@ impl MemberResource {
     }
 }
 
-/// The member as the cluster that it is in knows it: not by its name yet.
+/// Sets the attributes of an imported member that still runs as its old `service`: its current URLs and IDs, no
+/// configuration or certificates of the provider, and drift for the pending adoption.
 fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, service: &str) {
     for (name, value) in [
         (MEMBER.peer_url(), &member.peer_url),
@@ -89,7 +90,8 @@ fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, servi
     state.set(MEMBER.drift(), drift::not_adopted_drift(service));
 }
 
-/// No server tells what the configuration has by default.
+/// Sets each null attribute that has a default in the schema to that default, since an import can't read defaults from
+/// a server.
 fn with_schema_defaults(mut state: Value) -> Value {
     for attribute in model::schema().attributes {
         if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
@@ -99,7 +101,7 @@ fn with_schema_defaults(mut state: Value) -> Value {
     state
 }
 
-/// The state of a member that was made by other means.
+/// The imported state of a member that this provider did not create.
 fn state_of_foreign_member(server: &str, cluster: Value, found: &ImportedMember) -> Value {
     let version = found
         .version
@@ -116,13 +118,14 @@ fn state_of_foreign_member(server: &str, cluster: Value, found: &ImportedMember)
     })
 }
 
-/// The attribute `binary`. A program in the provider's own folders needs none; any other was preinstalled.
+/// The attribute `binary` for an imported member that runs `executable`. Null if the executable is in the provider's
+/// own directories, and else its directory as `host_path`.
 fn binary_attribute(executable: &str, version: &Version) -> Value {
-    let folder = executable.trim_end_matches("/etcd");
-    if folder == binaries_dir(version).as_str() || folder == fallback_binaries_dir(version).as_str() {
+    let dir = executable.trim_end_matches("/etcd");
+    if dir == binaries_dir(version).as_str() || dir == fallback_binaries_dir(version).as_str() {
         Value::Null
     } else {
-        object!(BINARY { host_path: folder })
+        object!(BINARY { host_path: dir })
     }
 }
 
@@ -134,7 +137,8 @@ fn config_attribute(extra: BTreeMap<String, String>) -> Value {
     }
 }
 
-/// The member's state as read from the server. The error says why there is no member.
+/// The imported state of a member that this provider created, from the files on its server. The error explains why the
+/// member can't be imported.
 fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(
@@ -171,7 +175,8 @@ fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember)
     }))
 }
 
-/// A cluster that was founded empty compacts without any option in `config`.
+/// Removes the compaction options from `all` if they are the defaults of a cluster that was bootstrapped empty. Such a
+/// cluster compacts without any option in `config`.
 fn without_default_compaction(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
     if found.bootstrapped_empty_at.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {

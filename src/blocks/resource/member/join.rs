@@ -1,4 +1,5 @@
-//! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old member is still there.
+//! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old
+//! member is still there.
 
 use super::quota::quota_bytes;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
@@ -13,7 +14,9 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 impl MemberResource {
-    /// A refresh notes it for a tainted member, and the first of the two plans for one under `-replace`.
+    /// Records in the cluster's session that the server in `state` has a member, so that a later plan recognizes a
+    /// replacement. The refresh does this for a tainted member, and the first of the two plans for a member under
+    /// `-replace`.
     pub(super) fn record_existing_member(&self, state: &Value) {
         if let Some((token, server)) = state.known(MEMBER.cluster().token()).zip(state.known(MEMBER.server())) {
             self.connections.session(token).plans.record_existing_member(server);
@@ -46,12 +49,13 @@ impl MemberResource {
         }
     }
 
-    /// The room that the other members have, and their minor versions.
+    /// Queries the other members. Returns the preconditions of a join that they report, such as the database size, and
+    /// their minor versions.
     async fn query_other_members(&self, planned: &Value) -> Option<(JoinPreconditions, Vec<u64>)> {
         let DecodedMember {
             mut member, topology, ..
         } = decode_member(planned).ok()?;
-        // A server that this plan changes may be another machine afterwards.
+        // A server that this plan changes may be another machine afterward.
         let servers = planned.get(MEMBER.cluster().servers());
         let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
         member.cluster.servers.retain(|name, _| is_asked(name));
@@ -59,19 +63,20 @@ impl MemberResource {
         let etcd_client = client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, READ_TIMEOUT)
             .await
             .ok()?;
-        let answers = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
-        let versions = answers
+        let responses = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
+        let versions = responses
             .iter()
             .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
         let minors = versions.map(|version| version.major_minor().1).collect();
         Some((
-            join_preconditions::query_join_preconditions(&etcd_client, quota_bytes(planned), &answers).await,
+            join_preconditions::query_join_preconditions(&etcd_client, quota_bytes(planned), &responses).await,
             minors,
         ))
     }
 }
 
-/// Whether this run's refresh of a founded cluster found no data on the server, or did not have the server yet. With data, a member only continues.
+/// Whether this run's refresh of a bootstrapped cluster found no data on the server, or did not have the server yet. A
+/// member with data continues with it, and does not join.
 fn server_has_no_data(session: &Session, server: &str) -> bool {
     let absent = session
         .observations

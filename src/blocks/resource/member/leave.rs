@@ -45,12 +45,12 @@ impl MemberResource {
                 .into_iter()
                 .collect();
         }
-        let strangers = exclude_other_cluster_servers(&self.connections, &mut decoded.member.cluster).await;
+        let other_cluster_servers = exclude_other_cluster_servers(&self.connections, &mut decoded.member.cluster).await;
         let member = &decoded.member;
-        if strangers.no_own_member_is_left {
+        if other_cluster_servers.no_own_member_is_left {
             let warning = warnings::SharedWarning::NotDeletedFromOtherCluster {
                 resource_description: &format!("The member {}", member.server),
-                servers: &strangers.servers,
+                servers: &other_cluster_servers.servers,
             };
             return Diagnostic::from(warning).into();
         }

@@ -32,7 +32,7 @@ pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Plans `scrape_target`, and refuses a port that the server needs for the cluster.
+/// Plans `scrape_target`. Returns an error if the metrics port is the server's peer, client or link port.
 pub(super) fn plan_scrape_target(planned: &mut Value, topology: Option<&Topology>) -> Option<Diagnostic> {
     let unset = planned.get(MEMBER.metrics()).is_null();
     planned.set(MEMBER.scrape_target(), if unset { Value::Null } else { Value::Unknown });

@@ -61,7 +61,7 @@ use refusals::MemberBlockRefusal;
 const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a refresh waits for an answer of etcd's.
+/// How long a refresh or a plan waits for a response from etcd.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct MemberResource {
@@ -69,14 +69,14 @@ pub struct MemberResource {
 }
 
 impl MemberResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
-    /// Plans new certificates for those with another lifetime, if there are keys to issue them with.
+    /// Plans new certificates if the current ones do not match the configured lifetime, and the CA keys to issue them
+    /// are available. Also plans `certificates_issued`.
     fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
-        let mut said = Diagnostics::new();
+        let mut reported = Diagnostics::new();
         if certificate_lifetime::lifetime_differs(prior, planned)
             && let Ok(DecodedMember { member, .. }) = decode_member(prior)
             && let CaKeys {
@@ -92,7 +92,7 @@ impl MemberResource {
                     .once_per_run
                     .should_report("lifetime")
             };
-            said = certificate_lifetime::lifetime_extended_warning(prior, planned)
+            reported = certificate_lifetime::lifetime_extended_warning(prior, planned)
                 .filter(is_first)
                 .into_iter()
                 .collect();
@@ -102,7 +102,7 @@ impl MemberResource {
             _ => prior.get(MEMBER.certificates_issued()).clone(),
         };
         planned.set(MEMBER.certificates_issued(), issued);
-        said
+        reported
     }
 }
 
@@ -162,7 +162,7 @@ impl Resource for MemberResource {
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let of_adoption = Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
         let (mut planned, mut diagnostics) = plan::plan_attributes(&request.prior, request.planned);
-        // Members that are to be there have their cluster stay.
+        // A planned member means that its cluster stays.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.session(token).plans.record_cluster_stays();
         }
@@ -198,7 +198,7 @@ impl Resource for MemberResource {
         snapshots::plan_default_directory(&request.config, &mut planned);
         diagnostics.extend(snapshots::encryption_warning(&request.prior, &planned));
         if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateNotVerified) {
-            // The last apply was stopped before it had seen the member at work: this one shall.
+            // The last apply was stopped before it had verified the member, so this apply verifies it.
             planned.set(MEMBER.service(), Value::Unknown);
         }
         diagnostics.append(self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config));
@@ -248,25 +248,26 @@ impl Resource for MemberResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
-        self.create_or_update(request, within).await
+        let timeout = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
+        let timeout = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
         let replaced = private.has_flag(PrivateFlag::PlannedCreate);
         let (cluster, allowed) = (
             request.prior.get(MEMBER.cluster()),
             private.has_flag(PrivateFlag::AllowsUnreachable),
         );
-        let unreached = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
-        let diagnostics = match unreached.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into())) {
+        let unreachable = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
+        let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
+        {
             Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
                 let name = &decoded.member.server;
                 let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
@@ -281,18 +282,18 @@ impl Resource for MemberResource {
             }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
-                let leave = Box::pin(self.leave_cluster(decoded, (&private, plan), within));
+                let leave = Box::pin(self.leave_cluster(decoded, (&private, plan), timeout));
                 crate::fleet::members::removal_outcome::with_delete_timeout(
                     crate::config::distribution::Distribution::Etcd,
                     &server,
-                    within,
+                    timeout,
                     leave,
                 )
                 .await
             }
             Err(diagnostics) => diagnostics,
         };
-        // The mark of a replacement belongs to the plan, and must not be stored.
+        // The marker of a replacement belongs to the plan, and must not be stored.
         let mut private = if replaced {
             PrivateState::for_object(private.object_id)
         } else {
@@ -303,7 +304,7 @@ impl Resource for MemberResource {
             && diagnostics.has_errors()
             && let Ok(decoded) = decode_member(&request.prior)
         {
-            // The plan for one that is tainted does not get its private state.
+            // The plan of a tainted resource does not get its private state.
             let owner = tokio::time::timeout(READ_TIMEOUT, self.recorded_owner(&decoded)).await;
             private = PrivateState::for_object(owner.ok().flatten());
         }

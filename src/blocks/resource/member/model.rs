@@ -17,7 +17,8 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-/// How long before their end a block wants certificates issued again; `None` while that is not known.
+/// The block's `renew_before`: how long before their expiry the member's certificates are reissued. `None` while the
+/// value is unknown.
 pub fn renew_before(block: &Value) -> Option<time::Duration> {
     parse_renewal_window(block.known(MEMBER.renew_before())?)
 }
@@ -105,22 +106,22 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
             ),
         );
     }
-    let sum = binary.known(BINARY.sha256());
-    if given.is_empty() && sum.is_none() {
+    let checksum = binary.known(BINARY.sha256());
+    if given.is_empty() && checksum.is_none() {
         wrong(
             at.clone(),
             "One of host_path, upload, url and sha256 has to be set. For the official release leave binary out.".into(),
         );
     }
     let known = version.is_none_or(|version| built_in_checksum(version, Arch::Amd64).is_some());
-    if binary.known(BINARY.url()).is_some() && sum.is_none() && !known {
+    if binary.known(BINARY.url()).is_some() && checksum.is_none() && !known {
         let text = "With `url`, set `sha256` to the checksum of the archive. The provider contains no checksum for this version.";
         wrong(at.join(BINARY.sha256()), text.into());
     }
-    if let Some(sum) = sum.filter(|sum| Sha256Sum::parse(sum).is_err()) {
+    if let Some(checksum) = checksum.filter(|checksum| Sha256Sum::parse(checksum).is_err()) {
         wrong(
             at.join(BINARY.sha256()),
-            format!("{sum:?} is not a SHA-256: it has to be 64 hexadecimal digits."),
+            format!("{checksum:?} is not a SHA-256: it has to be 64 hexadecimal digits."),
         );
     }
     if let Some(url) = binary.known(BINARY.url())
@@ -152,7 +153,8 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
     }
 }
 
-/// Whether a path can be used in a unit file and a shell script without doubt.
+/// Whether `path` is absolute, and safe to use in a unit file and a shell script: it has no `..`, and no characters
+/// that need quoting.
 fn is_plain_absolute_path(path: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
     path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")

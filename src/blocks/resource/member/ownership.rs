@@ -1,4 +1,4 @@
-//! The object of Terraform's that a member belongs to, and a member that is only forgotten.
+//! Which Terraform object owns a member, and the delete that only removes a lost member from the state.
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
@@ -11,7 +11,7 @@ use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// Its members, for what concerns all kinds of them.
+/// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_member",
     cluster_id_field: CLUSTER.token(),
@@ -42,8 +42,9 @@ impl MemberResource {
         decoded.claim_on_server()?.recorded_owner(&self.connections).await
     }
 
-    /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes
-    /// does not have it.
+    /// Deletes a member whose server a recovery lists as lost, by only removing it from the state. There is no quorum
+    /// to remove it from the old cluster, and the recovered cluster does not have it. Refuses if the server still
+    /// responds.
     pub(super) async fn forget_lost_member(&self, DecodedMember { member, .. }: &DecodedMember) -> Diagnostics {
         let Some(server) = member.server() else {
             return Diagnostics::new();

@@ -31,7 +31,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
         let id = format!("{cluster}/{server}");
         planned.set(MEMBER.id(), id);
     }
-    // In an adopted cluster it depends on the server.
+    // In an adopted cluster, the data directory depends on the server.
     if planned.get(MEMBER.cluster().adopted_from()).is_null() {
         set_default_data_dir(&mut planned);
     }
@@ -86,7 +86,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
         if elsewhere || adopts || drift::needs_binary_reinstall(prior) || version || binary {
             planned.set(MEMBER.binary_sha256(), Value::Unknown);
         }
-        // A cluster that is recovered is another one, with other members.
+        // A recovered cluster is a new cluster, with other members.
         if prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
             planned.set(MEMBER.member_id(), Value::Unknown);
             planned.set(MEMBER.cluster_id(), Value::Unknown);
@@ -105,7 +105,7 @@ pub(super) fn set_default_data_dir(planned: &mut Value) {
     }
 }
 
-/// Whether the member gets another data directory, other than by the rename of its adoption.
+/// Whether the plan changes the member's data directory. The rename that is part of an adoption does not count.
 pub(super) fn changes_data_dir(prior: &Value, planned: &Value) -> bool {
     prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::is_adoption_not_begun(prior)
 }
@@ -202,8 +202,9 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
     }
 }
 
-/// Warns of an official release that nothing but its own list of checksums tells from another. A plan does not know the processor. So the apply asks again
-/// for one that is not `Amd64`.
+/// A warning if the member downloads an official release for which the provider has no checksum, so that only the
+/// release's own checksum list verifies it. A plan does not know the CPU architecture and assumes `Amd64`, so the apply
+/// checks again for any other.
 pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
     let comes = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
     let binary = planned.get(MEMBER.binary());
@@ -217,7 +218,7 @@ pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Ar
     Some(Warning::ChecksumNotPinned { version, arch }.into())
 }
 
-/// The keys that the member is given, and that are not those of its cluster's authorities.
+/// An error for each CA private key in the member's arguments that does not belong to the cluster's CA.
 pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
     let given = [
         (AUTHORITIES.peer(), MEMBER.peer_ca_private_key_wo()),
@@ -230,23 +231,25 @@ pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
     wrong.collect()
 }
 
-/// `v3.6.16` is `3.6.16`.
+/// Whether two values name the same etcd version, such as `v3.6.16` and `3.6.16`.
 fn is_same_version(one: &Value, other: &Value) -> bool {
     let version = |value: &Value| value.as_str().and_then(|text| Version::parse(text).ok());
     version(one).is_some_and(|one| version(other) == Some(one))
 }
 
-/// Where the member's files are.
+/// The paths of the member's files on its server, with the block's `data_dir`.
 ///
 /// # Errors
-/// If the data directory can't be one.
+///
+/// If `data_dir` is not a valid data directory.
 pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
     let chosen = block.known(MEMBER.data_dir());
     Layout::new(cluster, chosen)
         .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(MEMBER.data_dir()))
 }
 
-/// Whether the member's server may be another machine by now, where it would join again.
+/// Whether the member's server may be a different machine after this plan, on which the member would have to join
+/// again.
 fn may_be_on_another_machine(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.known(MEMBER.server()) else {
         return false;
@@ -257,7 +260,8 @@ fn may_be_on_another_machine(prior: &Value, planned: &Value) -> bool {
         || (!before.is_null() && before.get(SERVER.host_key()) != after.get(SERVER.host_key()))
 }
 
-/// Whether nothing is to change but how the member sees the others: that may wait where its server can't be reached.
+/// Whether the plan changes only what the member knows about the other servers, such as their addresses. Such an update
+/// can be postponed if the member's server is unreachable.
 pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.known(MEMBER.server()) else {
         return false;
@@ -285,12 +289,12 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
     let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
     let unchanged = |attribute: &str, value: &Value| match attribute {
         _ if attribute == MEMBER.cluster().as_str() => same_cluster(),
-        // They say of the cluster what is compared above.
+        // These attributes only repeat what is compared for `cluster` above.
         _ if cluster_reference::is_cluster_reference_attribute(attribute) => true,
         _ if attribute == MEMBER.configuration().as_str() => {
             value.is_unknown() || !needs_restart::is_restart_needed(&configuration(prior), &configuration(planned))
         }
-        // How long a change may take is no change.
+        // These attributes, such as `timeouts`, do not prevent a postponement.
         _ if may_differ.contains(&attribute) => true,
         _ if attribute == MEMBER.drift().as_str() => drift::can_be_postponed(prior),
         _ => prior.entry(attribute) == value,
@@ -299,15 +303,17 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
     !prior.is_null() && attributes.all(|(attribute, value)| unchanged(attribute, value))
 }
 
-/// Nothing of a plan depends on the authorities, and their keys may not be known yet.
+/// Sets the cluster's `certificate_authorities` to null, so that the block can be decoded. Nothing in a plan depends on
+/// the CAs, and their keys may not be known yet.
 fn remove_cas(block: &mut Value) {
     block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
 }
 
-/// Refuses the changes that are impossible for an existing member.
+/// Refuses the changes that are impossible for an existing member: an unsupported version change, an upgrade during its
+/// adoption, another server, or another data directory.
 fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
-    // The version that wrote its data: the running one, or the one that ran last.
+    // The version that wrote the member's data: the running one, or the one that ran last.
     let running_version = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
     if let (Some(running_version), Some(planned_version)) = (running_version, version(planned, MEMBER.version()))
         && let Err(refusal) = running_version.classify_change_to(&planned_version)
@@ -347,18 +353,19 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
     }
 }
 
-/// Whether the certificates are to say something else than before, or to be issued by another authority.
+/// Whether the plan changes the contents of the member's certificates, such as their names and addresses, or the CA
+/// that issues them.
 fn certificates_change(prior: &Value, planned: &Value) -> bool {
     let issued = |block: &Value| {
         let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
         let version = Version::parse(&member.version).ok()?;
-        // A member that was adopted has the hosts on its certificates at which the others dial it.
+        // The certificates of an adopted member also have the hosts at which the other members dial it.
         let adopted = member.cluster.adopted_from.is_some();
         (!adopted).then(|| leaf_requests_with_issuers(&member, &topology, &version).ok())?
     };
-    let authorities = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
-    authorities(prior) != authorities(planned)
+    let cas = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
+    cas(prior) != cas(planned)
         || !planned.get(MEMBER.cluster().tls()).is_wholly_known()
         || match (issued(prior), issued(planned)) {
             (Some(before), Some(after)) => before != after,
@@ -368,7 +375,8 @@ fn certificates_change(prior: &Value, planned: &Value) -> bool {
         }
 }
 
-/// Whether more certificates may be due than the refresh found. A plan reads no clock for that: Terraform repeats it at the apply, hours later.
+/// Whether `renew_before` grows or is unknown, so that more certificates may be due than the refresh found. A plan
+/// reads no clock for that, since Terraform repeats it at the apply, perhaps hours later.
 fn renewal_window_grows(prior: &Value, planned: &Value) -> bool {
     model::renew_before(planned).is_none_or(|window| model::renew_before(prior).is_some_and(|before| before < window))
 }
@@ -391,7 +399,7 @@ mod tests {
 
     #[test]
     fn certificates_are_reissued_only_if_their_contents_change() {
-        let member = |public: &str, other: &str, heartbeat: i64, authority: &str| {
+        let member = |public: &str, other: &str, heartbeat: i64, ca: &str| {
             let server = |name: &str, public: &str| {
                 Value::object([
                     ("name", name.into()),
@@ -402,7 +410,7 @@ mod tests {
                     ("client_port", 2379.into()),
                 ])
             };
-            let authority = || Value::object([("certificate", authority.into())]);
+            let ca = || Value::object([("certificate", ca.into())]);
             let cluster = Value::object([
                 ("name", "main".into()),
                 ("token", "t".into()),
@@ -413,7 +421,7 @@ mod tests {
                 ),
                 (
                     "certificate_authorities",
-                    Value::object([("peer", authority()), ("client", authority())]),
+                    Value::object([("peer", ca()), ("client", ca())]),
                 ),
             ]);
             Value::object([

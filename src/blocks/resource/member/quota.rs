@@ -1,4 +1,5 @@
-//! A cluster whose database is as large as its quota takes no writes. The plan compares both, and no apply ends silently with an alarm.
+//! A cluster whose database is as large as its quota takes no writes. The plan compares both, and no apply ends
+//! silently with an alarm.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// In bytes. `None` while it is not known.
+/// The member's effective database quota in bytes, from its `config` or etcd's default. `None` while the option is
+/// unknown.
 pub(super) fn quota_bytes(block: &Value) -> Option<u64> {
     let options = block.get(MEMBER.config());
     let option = options.entry(QUOTA_OPTION);
@@ -70,14 +72,13 @@ impl MemberResource {
         let quota = quota_bytes(planned).filter(|after| quota_bytes(prior).is_some_and(|before| *after < before))?;
         let DecodedMember { member, topology, .. } = &decode_member(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
-        let authorities = member.cluster.certificate_authorities.as_ref();
-        let etcd_client =
-            match authorities.and_then(|all| self.ca_keys(config, member).issue_provider_certificate(all).ok()) {
-                Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
-                None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ_TIMEOUT)
-                    .await
-                    .ok()?,
-            };
+        let cas = member.cluster.certificate_authorities.as_ref();
+        let etcd_client = match cas.and_then(|all| self.ca_keys(config, member).issue_provider_certificate(all).ok()) {
+            Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
+            None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ_TIMEOUT)
+                .await
+                .ok()?,
+        };
         let size_bytes = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
             Ok((_, status)) => status.db_size?,
             Err(_) => member.survey(&etcd_client, topology).await?.largest_database_size()?,
@@ -90,7 +91,8 @@ impl MemberResource {
         })
     }
 
-    /// The warning about the alarms that are raised at the end of a change. `status`: the member's last answer, if the change asked for one.
+    /// The warnings about the alarms that are raised at the end of a change. Disarms `NOSPACE` alarms of members that
+    /// are no longer listed. `status` is the member's last status, if the change queried it.
     pub(super) async fn alarm_warnings(
         &self,
         decoded: &DecodedMember,
@@ -100,14 +102,16 @@ impl MemberResource {
         if status.is_some_and(|status| status.errors.is_empty()) {
             return Diagnostics::new();
         }
-        let answer = etcd_client
+        let response = etcd_client
             .query_status(&decoded.member.server, ETCD_QUERY_TIMEOUT)
             .await
             .ok();
-        let Some((api, status)) = answer.filter(|(_, status)| status.has_leader() && !status.errors.is_empty()) else {
+        let Some((api, status)) = response.filter(|(_, status)| status.has_leader() && !status.errors.is_empty())
+        else {
             return Diagnostics::new();
         };
-        // A snapshot carries the alarms of its cluster's members, and nothing else would end them. etcd raises another if a database is still full.
+        // A snapshot carries the alarms of its cluster's members, and nothing else would disarm them. etcd raises
+        // another if a database is still full.
         if let (Ok(alarms), Ok(members)) = tokio::join!(api.alarms(ETCD_QUERY_TIMEOUT), api.members(ETCD_QUERY_TIMEOUT))
         {
             let listed: BTreeSet<u64> = members.iter().map(|member| member.id).collect();

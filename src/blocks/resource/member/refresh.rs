@@ -34,19 +34,20 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// The purpose and expiry time of each expired certificate of a member.
-fn expired_certificates(seen: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> {
+fn expired_certificates(observed: &ObservedMemberServer) -> BTreeMap<&'static str, OffsetDateTime> {
     let purposes = [
         ("peer", "incoming peer connections"),
         ("peer-client", "outgoing peer connections"),
         ("server", "clients"),
         ("operator", "etcd's user root"),
     ];
-    let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
+    let there = purposes.map(|(file, purpose)| (purpose, observed.certificates.get(file).map(String::as_str)));
     certificates::expired_by_purpose(there, clock::now())
 }
 
 impl MemberResource {
-    /// Takes [`PrivateFlag::ServerNotObserved`] out of `private` if it observes the server.
+    /// Observes the member's server, and returns the refreshed state with its warnings. The state is null if the member
+    /// is gone. Removes [`PrivateFlag::ServerNotObserved`] from `private` if the server was observed.
     pub(super) async fn refresh(&self, mut state: Value, private: &mut PrivateState) -> (Value, Diagnostics) {
         let decoded = match decode_member(&state) {
             Ok(decoded) => decoded,
@@ -76,26 +77,26 @@ impl MemberResource {
             }
         };
         let binary = binary::configured_location(&decoded.member, &decoded.version);
-        let look = ObserveOptions {
+        let probe = ObserveOptions {
             binary_location: &binary,
             checksum_files: true,
             borrow_certificate: true,
             check_incoming_peers: true,
             ..ObserveOptions::default()
         };
-        let (seen, asked) = tokio::join!(
-            observe::observe(&host, &decoded.member, &decoded.layout, look),
+        let (observed, asked) = tokio::join!(
+            observe::observe(&host, &decoded.member, &decoded.layout, probe),
             preconnect::query_preconnected(&self.connections, &decoded.member.cluster, server, ETCD_QUERY_TIMEOUT)
         );
-        let seen = match seen {
-            Ok(seen) => seen,
+        let observed = match observed {
+            Ok(observed) => observed,
             Err(error) => return (state, unknown(&error).into()),
         };
         *private = std::mem::take(private).without_flag(PrivateFlag::ServerNotObserved);
-        // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
+        // An interrupted apply has begun the hand-over, and the state lacks the directory that its plan chose.
         if drift::is_adoption_not_begun(&state)
-            && (seen.adoption_is_unfinished || seen.cluster_token.is_some())
-            && let Some(chosen) = seen
+            && (observed.adoption_is_unfinished || observed.cluster_token.is_some())
+            && let Some(chosen) = observed
                 .configured_data_dir()
                 .filter(|chosen| chosen != decoded.layout.data_dir().as_str())
         {
@@ -103,11 +104,11 @@ impl MemberResource {
             state.set(MEMBER.drift(), BTreeMap::new());
             return Box::pin(self.refresh(state, private)).await;
         }
-        // A create would found the cluster again with that permit.
+        // A create would bootstrap the cluster again with that permit.
         let is_set_back = private.has_flag(PrivateFlag::HadQuorum)
-            && seen.bootstrap_permit_token.as_deref() == Some(decoded.member.cluster.token());
-        if seen.was_never_installed() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
-            // The state is about to forget them.
+            && observed.bootstrap_permit_token.as_deref() == Some(decoded.member.cluster.token());
+        if observed.was_never_installed() && !is_set_back && !drift::awaits_adoption(&state, &observed) {
+            // The state is about to lose its record of the member's certificates.
             let to_revoke = crate::backend::etcd::member::parts::revocations::revoke_all_snippet(&decoded.member);
             let warning = to_revoke.map(|revocation_lines| {
                 Diagnostic::from(Warning::CertificatesLeftBehind {
@@ -117,26 +118,28 @@ impl MemberResource {
             });
             return (Value::Null, warning.into_iter().collect());
         }
-        let other = is_superseded_by_newer_object(private.object_id.as_ref(), seen.owning_object.as_ref());
+        let other = is_superseded_by_newer_object(private.object_id.as_ref(), observed.owning_object.as_ref());
         let without_wal =
-            (seen.data == DataDirState::WalDeleted).then(|| MemberWarning::MemberWalDeleted { server }.into());
-        let locked_out = seen
+            (observed.data == DataDirState::WalDeleted).then(|| MemberWarning::MemberWalDeleted { server }.into());
+        let locked_out = observed
             .inaccessible_path_message
             .iter()
-            .chain(&seen.wrong_owner_message)
+            .chain(&observed.wrong_owner_message)
             .map(|reason| remote_text::to_single_line(reason));
         let locked_out: Vec<Diagnostic> = locked_out
             .map(|reason| Warning::MemberCannotAccessFiles { server, reason }.into())
             .collect();
-        let tmpfiles_rule = seen.tmpfiles_lockout_rule.clone();
-        let installation = seen.other_installation.clone();
+        let tmpfiles_rule = observed.tmpfiles_lockout_rule.clone();
+        let installation = observed.other_installation.clone();
         let of_side_services = side_services::side_service_warnings(
             &decoded,
-            &seen.reconnect_service,
-            seen.lacks_etcdctl,
-            seen.scheduled_snapshots.unmounted_mount_point.as_deref(),
+            &observed.reconnect_service,
+            observed.lacks_etcdctl,
+            observed.scheduled_snapshots.unmounted_mount_point.as_deref(),
         );
-        let (mut state, mut diagnostics) = self.state_from_observation(state, &decoded, &host, seen, asked).await;
+        let (mut state, mut diagnostics) = self
+            .state_from_observation(state, &decoded, &host, observed, asked)
+            .await;
         diagnostics.extend(without_wal);
         diagnostics.extend(locked_out);
         diagnostics.append(of_side_services);
@@ -162,13 +165,13 @@ impl MemberResource {
         mut state: Value,
         decoded: &DecodedMember,
         host: &Host,
-        mut seen: ObservedMemberServer,
+        mut observed: ObservedMemberServer,
         asked: PreconnectedQuery,
     ) -> (Value, Diagnostics) {
-        state.set(MEMBER.configuration(), seen.configuration.clone());
-        state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
-        let service = match seen.service {
-            _ if seen.cluster_token.is_none() && seen.foreign_service_is_running() => ServiceState::Running,
+        state.set(MEMBER.configuration(), observed.configuration.clone());
+        state.set(MEMBER.tcp_retries2(), observed.tcp_retries2);
+        let service = match observed.service {
+            _ if observed.cluster_token.is_none() && observed.foreign_service_is_running() => ServiceState::Running,
             MemberServiceState::Running => ServiceState::Running,
             MemberServiceState::Stopped => ServiceState::Stopped,
             MemberServiceState::Failed => ServiceState::Failed,
@@ -176,7 +179,8 @@ impl MemberResource {
         service.write_to(&mut state);
         if decoded.member.cluster.tls_enabled() {
             let end = |file: &str| {
-                seen.certificates
+                observed
+                    .certificates
                     .get(file)
                     .and_then(|pem| parse(pem).ok())
                     .map(|info| format_rfc3339(info.not_after))
@@ -190,30 +194,30 @@ impl MemberResource {
             state.set(MEMBER.certificate_expiry(), Value::from_fields(expiry));
             state.set(
                 MEMBER.certificate_serials(),
-                state::certificate_serials_value(&seen.certificates),
+                state::certificate_serials_value(&observed.certificates),
             );
-            let issued = super::certificate_lifetime::updated_certificates_issued(&state, &seen.certificates);
+            let issued = super::certificate_lifetime::updated_certificates_issued(&state, &observed.certificates);
             state.set(MEMBER.certificates_issued(), issued);
         }
-        let ended = expired_certificates(&seen);
+        let ended = expired_certificates(&observed);
         // An older provider's state has no checksum. Record one for the next refresh to compare with.
         if state.get(MEMBER.binary_sha256()).is_null() {
-            state.set(MEMBER.binary_sha256(), seen.binary_checksum.clone());
+            state.set(MEMBER.binary_sha256(), observed.binary_checksum.clone());
         }
         // A stopped member reports the version that it ran last.
-        if let Some(last) = &seen.last_run_version {
+        if let Some(last) = &observed.last_run_version {
             state.set(MEMBER.running_version(), last.as_str());
         }
-        let awaits_adoption = drift::awaits_adoption(&state, &seen);
+        let awaits_adoption = drift::awaits_adoption(&state, &observed);
         state.set(
             MEMBER.drift(),
-            drift::attribute_value(detect_drift(decoded, &seen, awaits_adoption)),
+            drift::attribute_value(detect_drift(decoded, &observed, awaits_adoption)),
         );
         let etcd_client = EtcdClient::with_borrowed_certificate(
             &self.connections,
             &decoded.member.cluster,
             &decoded.topology,
-            seen.borrowed_certificate.take(),
+            observed.borrowed_certificate.take(),
         );
         let Some(etcd_client) = etcd_client else {
             return (state, Diagnostics::new());
@@ -223,27 +227,27 @@ impl MemberResource {
             decoded,
             etcd_client: &etcd_client,
         };
-        let mut diagnostics: Diagnostics = looked.detect_crash_loop(host, &seen).await.into_iter().collect();
+        let mut diagnostics: Diagnostics = looked.detect_crash_loop(host, &observed).await.into_iter().collect();
         if !diagnostics.is_empty() {
             ServiceState::Restarting.write_to(&mut state);
             return (state, diagnostics);
         }
         diagnostics.extend(looked.expired_certificates_warning(&ended));
-        if seen.service != MemberServiceState::Running {
-            if seen.data == DataDirState::MemberData && !awaits_adoption {
+        if observed.service != MemberServiceState::Running {
+            if observed.data == DataDirState::MemberData && !awaits_adoption {
                 let survey = looked
                     .cluster_health_checks()
                     .survey_after_election(&decoded.member.server, decoded.member.adopted_member_id())
                     .await;
-                // A member that was taken out of the cluster ends by itself, and can't come back with its data.
+                // A member that was removed from the cluster exits by itself, and can't come back with its data.
                 let removed = |list: &MemberList| {
-                    list.own_id.is_none() || seen.member_id_in_data.is_some_and(|id| !list.contains_id(id))
+                    list.own_id.is_none() || observed.member_id_in_data.is_some_and(|id| !list.contains_id(id))
                 };
                 if survey.as_ref().is_some_and(|survey| removed(&survey.member_list)) {
                     drift::record_removed_from_cluster(&mut state);
                 }
                 if let Some(damage) =
-                    copied_data::detect_copy_on_server(&decoded.member, &decoded.topology, &seen, survey.as_ref())
+                    copied_data::detect_copy_on_server(&decoded.member, &decoded.topology, &observed, survey.as_ref())
                 {
                     drift::record_copied_data(&mut state, &damage);
                     diagnostics.push(looked.damaged_data_warning(&damage).await);
@@ -252,56 +256,56 @@ impl MemberResource {
             diagnostics.append(looked.stopped_member_warnings().await);
             return (state, diagnostics);
         }
-        let answer = match asked {
-            PreconnectedQuery::Responded(answer) => Some(answer),
+        let response = match asked {
+            PreconnectedQuery::Responded(response) => Some(response),
             PreconnectedQuery::NoResponse => None,
             PreconnectedQuery::NoConnection => looked.query_member(ETCD_QUERY_TIMEOUT).await,
         };
-        let settled = match answer {
-            Some(answer) => StartupOutcome::Responded(answer),
-            None => looked.wait_for_response_or_exit(host, &seen).await,
+        let settled = match response {
+            Some(response) => StartupOutcome::Responded(response),
+            None => looked.wait_for_response_or_exit(host, &observed).await,
         };
         match settled {
             StartupOutcome::Exited => {
                 ServiceState::Restarting.write_to(&mut state);
                 diagnostics.push(looked.crash_loop_warning(host).await);
             }
-            // It may well be part of a quorum: a client that checks its certificate can't tell.
+            // The member may still be part of a quorum: a client that verifies its expired certificate can't find out.
             StartupOutcome::Unresponsive if !ended.is_empty() => {}
             StartupOutcome::Unresponsive => {
-                let (service, said) = looked.diagnose_unresponsive(host).await;
+                let (service, reported) = looked.diagnose_unresponsive(host).await;
                 if let Some(service) = service {
                     service.write_to(&mut state);
                 }
-                diagnostics.append(said);
+                diagnostics.append(reported);
                 if !awaits_adoption && let Some(damage) = looked.detect_damage_from_log(host).await {
                     drift::record_copied_data(&mut state, &damage);
                     diagnostics.push(looked.damaged_data_warning(&damage).await);
                 }
             }
-            StartupOutcome::Responded(answer) => {
-                if seen.has_no_incoming_peers && answer.status.has_leader() && !awaits_adoption {
+            StartupOutcome::Responded(response) => {
+                if observed.has_no_incoming_peers && response.status.has_leader() && !awaits_adoption {
                     let closed = looked
                         .cluster_health_checks()
-                        .closed_peer_port_warning(&decoded.member.server, &answer.members)
+                        .closed_peer_port_warning(&decoded.member.server, &response.members)
                         .await;
                     diagnostics.extend(closed);
                 }
-                let said = Self::record_member_response(&mut state, decoded, &looked, *answer).await;
-                diagnostics.append(said);
+                let reported = Self::record_member_response(&mut state, decoded, &looked, *response).await;
+                diagnostics.append(reported);
             }
         }
         (state, diagnostics)
     }
 
-    /// Writes the status of a member that answers into the state.
+    /// Writes the status of a responding member into `state`, and returns the warnings that follow from its response.
     async fn record_member_response(
         state: &mut Value,
         decoded: &DecodedMember,
         looked: &MemberHealthChecks<'_>,
-        answer: InitialResponses,
+        response: InitialResponses,
     ) -> Diagnostics {
-        let (api, status) = (&answer.api, answer.status);
+        let (api, status) = (&response.api, response.status);
         let mut diagnostics = looked.warnings_for_status(api, &status).await;
         let cluster = &decoded.member.cluster;
         let quota_bytes = decoded.member.quota_bytes();
@@ -343,13 +347,13 @@ impl MemberResource {
         }
         state.set(MEMBER.running_version(), status.version.as_str());
         if status.is_learner {
-            // An apply that was cut off left it so; the next one makes a voter of it.
+            // An interrupted apply left the member a learner. The next apply promotes it.
             ServiceState::Learner.write_to(state);
         }
         state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
         let members = match drift::is_adoption_pending(state) {
             true => Vec::new(),
-            false => answer.members,
+            false => response.members,
         };
         let names = looked.etcd_client.servers_by_member_id(&members);
         if let Some(damage) = detect_copied_data(&decoded.member.server, status.member_id, &names) {
@@ -362,7 +366,7 @@ impl MemberResource {
         diagnostics.extend(
             looked
                 .cluster_health_checks()
-                .stalled_writes_warning(answer.write_probe, &status, &members)
+                .stalled_writes_warning(response.write_probe, &status, &members)
                 .await,
         );
         diagnostics.extend(looked.cluster_health_checks().unknown_members_warning(&members));
@@ -374,14 +378,14 @@ impl MemberResource {
             &names,
         ));
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
-        let wanted = decoded
+        let desired = decoded
             .topology
             .find_server(&decoded.member.server)
             .ok()
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);
-        if let (Some(own), Some(wanted)) = (own, wanted) {
-            drift::record_peer_url_mismatch(state, &own.peer_urls, &wanted);
+        if let (Some(own), Some(desired)) = (own, desired) {
+            drift::record_peer_url_mismatch(state, &own.peer_urls, &desired);
         }
         diagnostics
     }

@@ -27,7 +27,8 @@ pub(crate) enum MemberBlockRefusal<'a> {
         server: &'a str,
         repair_commands: Vec<String>,
     },
-    /// `lines` are those of `config`, each after a line break.
+    /// The old service has options, and the member has no `config`. `config_lines` has them as lines for `config`, each
+    /// after a line break.
     AdoptionOptionsLost {
         server: &'a str,
         config_lines: String,
@@ -50,7 +51,7 @@ pub(crate) enum MemberBlockRefusal<'a> {
         version: Version,
         required_minor_version: u64,
     },
-    /// Both are in bytes.
+    /// The planned quota is not larger than the member's database, or than the snapshot to restore.
     #[strum(serialize = "quota-below-size")]
     QuotaBelowDataSize {
         quota_bytes: u64,

@@ -1,4 +1,5 @@
-//! Whether a plan restarts the member: the attribute `last_change` shows it, and the private state tells the apply.
+//! Whether a plan restarts the member. The attribute `last_change` shows it to the user, and the private state passes
+//! it to the apply.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +14,11 @@ use crate::core::membership::restart_reason::RestartReason;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// What an update does to the member's process.
+/// What an update does to the member's etcd process.
 enum UpdateEffect {
     Rejoins,
     StartsStoppedMember,
-    /// It runs, and restarts for these reasons. There may be none.
+    /// The member is running, and restarts for the reasons in these two sets. If both are empty, it keeps running.
     AlreadyRunning {
         reasons_from_changes: BTreeSet<RestartReason>,
         reasons_from_drift: BTreeSet<RestartReason>,
@@ -42,7 +43,8 @@ impl UpdateEffect {
         }
     }
 
-    /// `None` for a member that does not run.
+    /// All reasons for which the update restarts a running member. `None` if the member is not running, or has to
+    /// rejoin.
     fn restart_reasons(&self) -> Option<BTreeSet<RestartReason>> {
         match self {
             Self::AlreadyRunning {
@@ -53,7 +55,8 @@ impl UpdateEffect {
         }
     }
 
-    /// The names of the reasons that are certain.
+    /// The labels of the reasons that are certain to restart the member, for messages. All reasons from drift share the
+    /// label "drift".
     fn certain_reason_labels(&self) -> Vec<&'static str> {
         let Self::AlreadyRunning {
             reasons_from_changes,
@@ -74,7 +77,8 @@ impl UpdateEffect {
         labels
     }
 
-    /// `doubt`: the text for a plan that sees no reason for a restart, and can't rule one out.
+    /// Describes the effect for the attribute `last_change`, such as "no restart". `may_be_new` is true if the server
+    /// may be a different machine than the one that the refresh observed.
     fn last_change_text(&self, doubt: Option<&str>) -> String {
         match (self, self.certain_reason_labels().as_slice()) {
             (Self::Rejoins, _) => "joins again".to_owned(),
@@ -88,18 +92,19 @@ impl UpdateEffect {
     }
 }
 
-/// Whether the plan promised that the member keeps running.
+/// Whether the plan recorded in the private state that the member keeps running, so that the apply must not restart it.
 pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
     private.planned_restart_reasons.as_ref().is_some_and(BTreeSet::is_empty)
 }
 
-/// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records the reasons for a restart in
-/// `private`, if the refresh has inspected the machine that the apply will change.
+/// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records
+/// the reasons for a restart in `private`, if the refresh has inspected the machine that the apply will change.
 pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
     private.planned_restart_reasons = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
-    // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is unknown.
+    // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is
+    // unknown.
     let lacks_cluster = prior.get(REFERENCE.cluster_revision()).is_null();
     if prior.is_null() || (plan_changes_nothing(prior, planned) && !lacks_cluster) {
         return;
@@ -135,7 +140,8 @@ pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Valu
     );
 }
 
-/// The protocol layer fills in the companions of `cluster` after this plan, and they follow from `cluster` itself.
+/// Whether the plan equals the prior state, apart from `cluster_revision` and `cluster_carried_over`. The protocol
+/// layer fills those in after this plan, and they follow from `cluster`.
 fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
     let mut attributes = planned.as_map().into_iter().flatten();
     attributes.all(|(name, value)| {
@@ -143,7 +149,8 @@ fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
     })
 }
 
-/// Announces a restart that `last_change` can't show yet, if the known part of the plan needs it already.
+/// A warning that the member restarts, if `last_change` is still unknown, but the known part of the plan already needs
+/// a restart.
 pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_running = ServiceState::Running.is_recorded_in(prior) && !drift::needs_rejoin(prior);
     if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
@@ -178,7 +185,7 @@ mod tests {
     use crate::backend::etcd::member::parts;
     use crate::plugin::schema::Presence;
 
-    /// These change nothing on the server by themselves.
+    /// The attributes of a member that by themselves change nothing on the server.
     const ATTRIBUTES_WITHOUT_EFFECT: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
 
     #[test]

@@ -1,4 +1,5 @@
-//! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails for them.
+//! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails
+//! for them.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// The warnings of a refresh or an apply. `unmounted` is the mount point for snapshots, if nothing is mounted there.
+/// The warnings of a refresh or an apply about the services next to a member: the one for silent connections, the
+/// leader timer, and scheduled snapshots. `unmounted` is the mount point for snapshots, if nothing is mounted there.
 pub(super) fn side_service_warnings(
     decoded: &DecodedMember,
     observed: &ObservedReconnect,
@@ -42,7 +44,8 @@ pub(super) fn side_service_warnings(
         .collect()
 }
 
-/// Warns in the plan that gives a member the leader timer. From then on its refresh warns.
+/// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the
+/// member's refresh warns.
 pub(super) async fn check_leader_timer(
     connections: &Connections,
     prior: &Value,

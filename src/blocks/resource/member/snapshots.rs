@@ -19,7 +19,7 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
         &MEMBER.snapshots().s3().to_path(),
         diagnostics,
     );
-    // The default of the data directory hangs on the name.
+    // The default data directory depends on the cluster's name.
     let name = config.known(MEMBER.cluster().name());
     let cluster = name.and_then(|name| ClusterName::parse(name).ok());
     let data = config.get(MEMBER.data_dir());
@@ -35,7 +35,7 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Says where they go, where the configuration does not.
+/// Plans the cluster's default snapshot directory, if the configuration does not set `snapshots.directory`.
 pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
     let cluster = planned.known(MEMBER.cluster().name());
     let cluster = cluster.and_then(|name| ClusterName::parse(name).ok());
@@ -45,7 +45,8 @@ pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
     }
 }
 
-/// Warns if the copies in the bucket are not encrypted.
+/// A warning if the member's scheduled snapshots are copied to a bucket unencrypted, or if unencrypted copies remain
+/// there.
 pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let s3 = MEMBER.snapshots().s3();
     let name = planned.get(s3.bucket());
@@ -61,7 +62,7 @@ pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagn
     Some(encryption::bucket_encryption_warning(&place, prior, planned)?.at(s3))
 }
 
-/// Adds the key of the bucket, which only the configuration has.
+/// Copies the bucket's write-only secret key, which only the configuration has, into the member's model.
 pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value) {
     let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
     if let Some(s3) = s3 {
@@ -70,7 +71,8 @@ pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value) {
     }
 }
 
-/// Checks what the configuration alone tells. `s3` is at `at`.
+/// Checks that `access_key` and `secret_key_wo` of a bucket are set together, and that the secret is one line. `at` is
+/// the attribute path of `s3`.
 fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
     let mut wrong = |name: Field<String>, text: String| {
         diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.join(name)));
@@ -96,7 +98,7 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// `file()` gives a key with the end of its line.
+/// Strips the line break that a key has at its end if it was read with Terraform's `file()`.
 fn without_line_end(key: &str) -> &str {
     key.trim_end_matches(['\r', '\n'])
 }

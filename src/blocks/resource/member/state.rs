@@ -56,7 +56,8 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcom
     state.unknown_as_null()
 }
 
-/// Measurements cause no update, and a leader's delete has only its own state to choose a successor by.
+/// Copies the servers' round trips to a majority from the session into the member's state. New measurements cause no
+/// update of a member, and a leader's delete has only its own state to choose a successor by.
 pub(super) fn store_majority_round_trips(state: &mut Value, session: &Session) {
     if let Some(preference) = session.measurements.leader_preference() {
         let each = preference.majority_round_trips_ms.into_iter();
@@ -80,7 +81,8 @@ pub(super) fn format_rfc3339(time: OffsetDateTime) -> String {
     time.format(&Rfc3339).unwrap_or_default()
 }
 
-/// The serial numbers of certificates in PEM, by file.
+/// The value of `certificate_serials`: the serial number of each of the member's certificates. `certificates` has their
+/// PEM texts by file name.
 pub(super) fn certificate_serials_value(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
     Value::Map(

@@ -12,7 +12,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 pub(super) fn prior_member(prior: &Value, member_id: &MemberModel) -> PriorMember {
-    // A cluster that was recovered is another one, with other IDs.
+    // A recovered cluster is a new cluster, with other IDs.
     if prior.known(MEMBER.cluster().token()) != Some(member_id.cluster.token()) {
         return PriorMember::default();
     }

@@ -6,7 +6,8 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// Warns if the cluster is recovered, or has no quorum and so gets that advice.
+/// A warning if the member has the v2 API enabled, and its cluster is being recovered or restored, or has no quorum and
+/// is therefore advised to recover.
 pub(super) fn v2_keys_lost_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_on = prior
         .known(MEMBER.configuration())?

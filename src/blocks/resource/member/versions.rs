@@ -1,4 +1,4 @@
-//! The plan's checks of another minor version that need the cluster's answers.
+//! The plan's checks of a change to another minor version, which query the cluster.
 
 use super::refusals::version_change_error;
 use super::warnings::Warning;
@@ -12,7 +12,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
-/// etcd's guide asks for this patch level before an upgrade to 3.6.
+/// The patch release of 3.5 that etcd's guide recommends before an upgrade to 3.6.
 const MIN_VERSION_ADVISED_BEFORE_3_6: (u64, u64, u64) = (3, 5, 32);
 
 impl MemberResource {
@@ -32,11 +32,11 @@ impl MemberResource {
         };
         let allowed = planned.get(MEMBER.allow_downgrade());
         let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
-        let mut said = match self
+        let mut reported = match self
             .check_change_against_cluster(&decoded, (&running_version, &to), allowed)
             .await
         {
-            Some(said) => said,
+            Some(reported) => reported,
             None if goes_back && !allowed => version_change_error(&VersionRefusal::Downgrade {
                 from: running_version.clone(),
                 to: to.clone(),
@@ -57,11 +57,11 @@ impl MemberResource {
             && running_version.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
             && is_first("old patch level")
         {
-            said.push(Warning::UpgradeFromOldPatch { running_version }.into());
+            reported.push(Warning::UpgradeFromOldPatch { running_version }.into());
         }
-        if !goes_back && !said.has_errors() && is_first("no way back") {
+        if !goes_back && !reported.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
-            said.push(
+            reported.push(
                 Warning::IrreversibleUpgrade {
                     cluster,
                     new_version: to,
@@ -69,10 +69,11 @@ impl MemberResource {
                 .into(),
             );
         }
-        said
+        reported
     }
 
-    /// `None` if the server does not answer.
+    /// Queries the member's server and cluster, and returns the errors and warnings for a change between the two given
+    /// versions, old and new. `allowed` is the member's `allow_downgrade`. `None` if the server does not respond.
     async fn check_change_against_cluster(
         &self,
         decoded: &DecodedMember,
@@ -109,7 +110,7 @@ impl MemberResource {
                 .should_report(what)
         };
         let cluster = member.cluster.name.as_str();
-        let said: Option<Diagnostic> = if target_version < from {
+        let reported: Option<Diagnostic> = if target_version < from {
             let versions = examined
                 .query_versions(topology, Some(from.major_minor().1))
                 .await
@@ -145,6 +146,6 @@ impl MemberResource {
             let warns = api.auth_enabled(ETCD_QUERY_TIMEOUT).await.ok()? && is_first("upgrade with access control");
             warns.then(|| Warning::UpgradeWithAccessControl { cluster }.into())
         };
-        Some(said.into_iter().collect())
+        Some(reported.into_iter().collect())
     }
 }

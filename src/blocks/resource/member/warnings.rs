@@ -24,7 +24,8 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         tmpfiles_rule: crate::host::tmpfiles::LockoutRule,
     },
-    /// Both servers have their round trips to a majority. `networks` is `None` if the cluster has leader networks already.
+    /// Another member is much nearer to a majority than the leader. Both are given by server name and round trip to a
+    /// majority in ms. `suggested_networks` is `None` if the cluster has `leader_networks` already.
     #[strum(serialize = "leader-far")]
     LeaderFarFromMajority {
         cluster: &'a str,
@@ -68,12 +69,13 @@ pub(crate) enum Warning<'a> {
     CertificateLifetimeExtended {
         cluster: &'a str,
     },
-    /// `listed` has the lines for `tls`.
+    /// The member is gone from its server, but its certificates are still valid. `revocation_lines` has the lines for
+    /// the cluster's `tls` that revoke them.
     CertificatesLeftBehind {
         server: &'a str,
         revocation_lines: String,
     },
-    /// All numbers are bytes.
+    /// The member's database file has more than 80% of the size of its quota.
     DatabaseNearlyFull {
         cluster: &'a str,
         server: &'a str,
@@ -95,7 +97,8 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         target_version: Version,
     },
-    /// `target` is a minor version.
+    /// The cluster operates at the minor version `target_minor` of a downgrade, but not all members run that version
+    /// yet.
     DowngradeUnfinished {
         cluster: &'a str,
         target_minor: u64,
@@ -592,14 +595,15 @@ pub(super) fn version_warning(warning: &VersionWarning) -> Diagnostic {
     diagnostic.at(MEMBER.version())
 }
 
-/// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.
-pub(super) fn degraded_health_warning(server: &str, remarks: &[HealthWarning]) -> Diagnostics {
-    let Some(first) = remarks.first() else {
+/// One warning for a member whose disk, clock or network has become poor since the preflight. It has the code of the
+/// first of the given warnings, and is empty if there are none.
+pub(super) fn degraded_health_warning(server: &str, warnings: &[HealthWarning]) -> Diagnostics {
+    let Some(first) = warnings.first() else {
         return Diagnostics::new();
     };
-    let sentences: Vec<String> = remarks
+    let sentences: Vec<String> = warnings
         .iter()
-        .map(|remark| format!("Server {server} {remark}."))
+        .map(|warning| format!("Server {server} {warning}."))
         .collect();
     let summary = format!("Member {server} is up, with warnings");
     Diagnostic::warning(first.into(), summary, sentences.join("\n\n"))

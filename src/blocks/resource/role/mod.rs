@@ -33,7 +33,6 @@ pub struct RoleResource {
 }
 
 impl RoleResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -43,10 +42,10 @@ impl RoleResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, thing) = (role_name(state), AccessEntity::from_block(ENTITY_KIND, state));
+        let (name, entity) = (role_name(state), AccessEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::join!(
             observe_permissions(&api, &name),
-            thing.refreshed_private_state(&api, &request.private)
+            entity.refreshed_private_state(&api, &request.private)
         );
         let (observed, private) = (observed?, private?);
         Ok(observed.map(|observed| {
@@ -71,12 +70,12 @@ impl RoleResource {
         }
         let name = &role_name(planned);
         let observed = observe_permissions(api, name).await?;
-        let wanted = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
+        let desired = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.was_left_by_previous_owner();
-        let mut calls = access::calls_to_reconcile_role(name, &wanted, observed.as_ref(), ours)?;
+        let mut calls = access::calls_to_reconcile_role(name, &desired, observed.as_ref(), ours)?;
         let is_all_shown = !permissions::has_withheld_range(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !updating::cluster_data_was_replaced(prior, planned) {
-            // The plan did not show a permission that was granted after it.
+            // A permission that was granted after the plan is not revoked, since the plan did not show it.
             let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
             calls.retain(
                 |call| !matches!(call, access::AuthCall::RevokePermission(_, range) if !shown.contains_key(range)),
@@ -104,13 +103,13 @@ impl RoleResource {
             .connect_for_delete()
             .await?;
         let name = &role_name(prior);
-        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
+        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
+        if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
             return Ok(());
         }
-        // etcd takes a role that is deleted from its users too.
-        if thing.is_being_replaced(private) {
-            return Ok(thing.leave_to_successor(api).await?);
+        // A replacement keeps the role, since etcd also revokes a deleted role from its users.
+        if entity.is_being_replaced(private) {
+            return Ok(entity.leave_to_successor(api).await?);
         }
         let there = observe_permissions(api, name).await?.is_some();
         perform_calls(
@@ -119,7 +118,7 @@ impl RoleResource {
             None,
         )
         .await?;
-        Ok(thing.delete_owner_record(api).await?)
+        Ok(entity.delete_owner_record(api).await?)
     }
 }
 

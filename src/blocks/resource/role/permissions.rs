@@ -1,4 +1,4 @@
-//! The permissions of a role, as a configuration has them.
+//! Converts between a role's attribute `permissions` and etcd's permissions.
 
 use crate::config::schema::access::{PERMISSION, ROLE};
 use crate::core::access::{AccessLevel, KeyRange, Permissions};
@@ -49,14 +49,15 @@ fn parse_key_range(one: &Value) -> Result<KeyRange, crate::core::access::RangeEr
 }
 
 fn describe_range(one: &Value) -> String {
-    let said = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
+    let reported = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
         .into_iter()
         .filter_map(|name| Some(format!("{name} = {:?}", one.known(name)?)));
-    let said: Vec<String> = said.collect();
-    format!("{{ {} }}", said.join(", "))
+    let reported: Vec<String> = reported.collect();
+    format!("{{ {} }}", reported.join(", "))
 }
 
-/// The observed permissions, written as in `before` if they mean the same.
+/// The attribute `permissions` for the `observed` permissions. An entry of the prior value `before` that means the same
+/// keeps its spelling.
 pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Value {
     let known = before.as_list().unwrap_or_default();
     if observed.is_empty() && known.is_empty() {
@@ -75,7 +76,7 @@ pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Valu
     }
     all.extend(left.iter().map(|(range, access)| {
         let parts = range.to_attributes().map(|part| part.map(as_safe_text).transpose());
-        // A part of a range would be another range.
+        // If only one end of a range were withheld, the rest would describe a different range.
         let is_text = parts.iter().all(Result::is_ok);
         let [key, prefix, range_end] = parts.map(|part| part.ok().flatten().filter(|_| is_text));
         object!(PERMISSION {
@@ -88,7 +89,7 @@ pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Valu
     Value::List(all)
 }
 
-/// Whether a refresh has found a permission whose range can't be given to Terraform.
+/// Whether the attribute `permissions` has an entry whose key range a refresh withheld, because it is not safe text.
 pub(super) fn has_withheld_range(permissions: &Value) -> bool {
     let has_no_range = |one: &Value| one.get(PERMISSION.key()).is_null() && one.get(PERMISSION.prefix()).is_null();
     permissions.as_list().unwrap_or_default().iter().any(has_no_range)
@@ -139,16 +140,16 @@ mod tests {
 
     #[test]
     fn invalid_permissions_are_reported() {
-        let said = |permissions: Vec<Value>| {
+        let reported = |permissions: Vec<Value>| {
             let mut diagnostics = Diagnostics::new();
             parse(&Value::List(permissions), &mut diagnostics);
             diagnostics.iter().map(|one| one.detail.clone()).collect::<String>()
         };
-        assert!(said(vec![permission("all", "key", "a")]).contains("\"all\""));
-        let twice = said(vec![permission("read", "key", "a"), permission("write", "key", "a")]);
+        assert!(reported(vec![permission("all", "key", "a")]).contains("\"all\""));
+        let twice = reported(vec![permission("read", "key", "a"), permission("write", "key", "a")]);
         assert!(twice.contains("{ key = \"a\" } is listed twice"), "{twice}");
-        let both = said(vec![permission("read", "range_end", "a")]);
+        let both = reported(vec![permission("read", "range_end", "a")]);
         assert!(both.contains("either `key` or `prefix`"), "{both}");
-        assert_eq!(said(vec![permission("read", "prefix", "")]), "");
+        assert_eq!(reported(vec![permission("read", "prefix", "")]), "");
     }
 }

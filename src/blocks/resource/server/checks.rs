@@ -13,7 +13,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// The checks that need the machine's facts.
+/// Checks that the machine has the configured private address, allows SSH forwarding, and has a supported init system.
 pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let name = &server.name;
@@ -38,7 +38,8 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
     diagnostics
 }
 
-/// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
+/// An error if the plan removes the SSH link through which Terraform reaches the server. No later apply could bring the
+/// link back.
 pub(super) fn lockout_error(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let near_end = |block| {
         model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_port_on_relay())

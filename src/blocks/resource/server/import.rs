@@ -1,4 +1,4 @@
-//! Import of a server: its arguments, and what the machine says.
+//! Imports a server: its arguments come from the import's identity, and its facts from the machine.
 
 use super::ServerResource;
 use crate::blocks::import::{import_error, import_id};

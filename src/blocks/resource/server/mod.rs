@@ -1,4 +1,4 @@
-//! `etcd_server`: one machine that is reached over SSH. Touches nothing on it.
+//! `etcd_server`: one machine that is reached over SSH. The resource changes nothing on the machine.
 
 mod checks;
 mod import;
@@ -38,25 +38,26 @@ use machine::MachineRecord;
 use refusals::ServerRefusal;
 use warnings::Warning;
 
-/// How long a machine may take to appear, by default.
+/// How long a new machine may take to become reachable, if `timeouts.create` is not set.
 const DEFAULT_CREATE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long an update waits for a machine that is where it was: it may be starting again.
+/// How long an update waits for a machine whose addresses have not changed, since it may be rebooting.
 const KNOWN_MACHINE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a refresh waits for a machine that does not answer.
+/// How long a refresh waits for a machine that does not respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 attributes! {
-    /// The attributes that `etcd_server` has next to the arguments of every server.
+    /// The attributes that `etcd_server` has in addition to the arguments that all server objects share.
     struct ServerResourceAttributes as FACTS {
         /// The name of the server.
         id: String [computed, use_state_for_unknown],
         /// The SSH host key that the server presented, pinned at the first connection.
         host_key: String [computed, use_state_for_unknown],
-        /// The SSH host key of the server's bastion, pinned at the first connection. It includes the bastion's name, as in a known_hosts file. Null without
-        /// a bastion.
+        /// The SSH host key of the server's bastion, pinned at the first connection. It includes the bastion's name, as
+        /// in a known_hosts file. Null without a bastion.
         bastion_host_key: String [computed, use_state_for_unknown],
-        /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update the cluster and the member in the
-        /// same apply. For a server that an earlier provider version created, it is null until then.
+        /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update
+        /// the cluster and the member in the same apply. For a server that an earlier provider version created, it is
+        /// null until then.
         machine_revision: String [computed, use_state_for_unknown],
         /// The operating system of the server.
         os: String [computed, use_state_for_unknown],
@@ -64,10 +65,11 @@ attributes! {
         arch: String [computed, use_state_for_unknown],
         /// The name of the init system, such as `systemd`.
         init_system: String [computed, use_state_for_unknown],
-        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without these settings. With OpenRC the
-        /// value is `["all"]`. Null if nothing is omitted.
+        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without
+        /// these settings. With OpenRC the value is `["all"]`. Null if nothing is omitted.
         sandbox_omits: Vec<String> [computed, use_state_for_unknown],
-        /// The IP addresses on the server's interfaces. Addresses on the loopback interface are left out, except `private_address`.
+        /// The IP addresses on the server's interfaces. Addresses on the loopback interface are left out, except
+        /// `private_address`.
         addresses: Vec<String> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),
@@ -77,12 +79,11 @@ attributes! {
 
 pub struct ServerResource {
     connections: Arc<Connections>,
-    /// The servers that this process has refreshed and not planned yet, each by its name and place.
+    /// The servers that this process has refreshed and not planned yet, each by its [`server_key`].
     refreshed_servers: Mutex<BTreeSet<String>>,
 }
 
 impl ServerResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
@@ -95,24 +96,29 @@ impl ServerResource {
         refreshed.insert(server_key(state));
     }
 
-    /// Whether a refresh came before this plan. None comes before the plan that Terraform makes during an apply.
+    /// Whether this process refreshed the server before this plan, and clears that record. No refresh comes before the
+    /// plan that Terraform makes during an apply.
     fn take_refreshed_flag(&self, state: &Value) -> bool {
         let mut refreshed = self.refreshed_servers.lock().unwrap_or_else(PoisonError::into_inner);
         refreshed.remove(&server_key(state))
     }
 
-    /// Connects and learns the facts, with the checks that need the machine. `patient` waits for a machine that is
-    /// only just being created.
-    async fn observe(&self, server: &ServerModel, patient: Option<Duration>) -> Result<ObservedMachine, Diagnostic> {
-        let timeout = patient.unwrap_or(READ_TIMEOUT);
+    /// Connects to the server and reads its facts. With `wait_for_boot`, it waits that long for a machine that is still
+    /// being created, and for cloud-init to finish.
+    async fn observe(
+        &self,
+        server: &ServerModel,
+        wait_for_boot: Option<Duration>,
+    ) -> Result<ObservedMachine, Diagnostic> {
+        let timeout = wait_for_boot.unwrap_or(READ_TIMEOUT);
         let deadline = Instant::now() + timeout;
         let host = self
             .connections
-            .connect(server, timeout, patient.is_some())
+            .connect(server, timeout, wait_for_boot.is_some())
             .await
             .map_err(|error| connection_error(server, &error))?;
         let facts = loop {
-            let facts = match patient {
+            let facts = match wait_for_boot {
                 Some(_) => host.facts().await,
                 None => self.connections.host_facts(server, &host).await,
             };
@@ -124,7 +130,7 @@ impl ServerResource {
                 .at(SERVER.ssh())
             })?;
             let starting = facts.cloud_init == Some(CloudInitStatus::Running);
-            if !starting || patient.is_none() {
+            if !starting || wait_for_boot.is_none() {
                 break facts;
             }
             if Instant::now() > deadline {
@@ -139,19 +145,19 @@ impl ServerResource {
         Ok(ObservedMachine { host, facts })
     }
 
-    /// A machine that shows the key that was pinned is the same one, wherever it is now. Another one's key is looked up in
-    /// known_hosts, as that of a new server.
+    /// Returns `server` with the previously pinned host key `before`, if its machine still presents that key: then it
+    /// is the same machine, even at another address. Any other key is looked up in known_hosts, as for a new server.
     async fn pin_prior_key_if_same_machine(
         &self,
         mut server: ServerModel,
         before: Option<&str>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<ServerModel, Diagnostic> {
         let (None, Some(before)) = (&server.host_key, before) else {
             return Ok(server);
         };
         server.host_key = Some(before.to_owned());
-        match self.connections.connect(&server, within, true).await {
+        match self.connections.connect(&server, timeout, true).await {
             Ok(_) => {}
             Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
             Err(error) => return Err(connection_error(&server, &error)),
@@ -159,7 +165,8 @@ impl ServerResource {
         Ok(server)
     }
 
-    /// A look without patience. A server that is down must not stop the others from being managed.
+    /// Observes the server without waiting for it to boot. Returns the refresh's diagnostics if that fails. A server
+    /// that is down must not stop the others from being managed.
     async fn observe_for_refresh(&self, server: &ServerModel) -> Result<ObservedMachine, Diagnostics> {
         if let Err(error) = self.connections.connect(server, READ_TIMEOUT, false).await {
             let unseen = UnobservedServer {
@@ -190,7 +197,8 @@ impl ServerResource {
         }
     }
 
-    /// The new state. `None` if the server stays as it was: nothing is touched, so one that fails its checks is as if it had not been tried.
+    /// Observes and checks the server, and returns its new state and the identity of its machine. `None` if a check
+    /// failed. Nothing on the machine is changed, so the prior state then stays valid.
     async fn observe_and_build_state(
         &self,
         request: &ApplyRequest,
@@ -199,21 +207,21 @@ impl ServerResource {
         let ApplyRequest { prior, planned, .. } = request;
         let mut server = from_value::<ServerModel>(&planned.unknown_as_null())
             .map_err(|error| Diagnostic::error("The plan of the server can't be read", error.to_string()))?;
-        // It is right for a bastion of this name alone, so it may stay where the server is another machine.
+        // The pinned key depends only on the bastion, so it may stay even if the server is another machine.
         if server.bastion_host_key.is_none() {
             server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
         }
         let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
-        let patience = timeouts::get_or_default(planned, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
-        // A machine that was there is not being created.
-        let patience = if may_be_new {
-            patience
+        let max_wait = timeouts::get_or_default(planned, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
+        // A known machine is not being created, so the wait is shorter.
+        let max_wait = if may_be_new {
+            max_wait
         } else {
-            patience.min(KNOWN_MACHINE_TIMEOUT)
+            max_wait.min(KNOWN_MACHINE_TIMEOUT)
         };
         // The key that an earlier apply pinned is planned again, unless it may be another machine.
-        let pinned = self.pin_prior_key_if_same_machine(server.clone(), prior.known(FACTS.host_key()), patience);
-        let observed = self.observe(&pinned.await?, Some(patience)).await?;
+        let pinned = self.pin_prior_key_if_same_machine(server.clone(), prior.known(FACTS.host_key()), max_wait);
+        let observed = self.observe(&pinned.await?, Some(max_wait)).await?;
         diagnostics.append(check_host_facts(&server, &observed.facts));
         if diagnostics.has_errors() {
             return Ok(None);
@@ -234,7 +242,7 @@ impl ServerResource {
             true => state.set(FACTS.machine_revision(), revision),
             false => state.set(FACTS.machine_revision(), prior.get(FACTS.machine_revision()).clone()),
         }
-        // If they have changed since the plan, the next refresh notes that.
+        // If these values have changed since the plan, the next refresh records that.
         for name in [
             FACTS.bastion_host_key().untyped(),
             FACTS.sandbox_omits().untyped(),
@@ -248,7 +256,7 @@ impl ServerResource {
     }
 }
 
-/// Sets a server apart from the others of a configuration.
+/// A key that distinguishes a server from the others in a configuration: its name, network and private address.
 fn server_key(state: &Value) -> String {
     let parts = [SERVER.name(), SERVER.network(), SERVER.private_address()];
     parts.map(|part| state.known(part).unwrap_or_default()).join(" ")
@@ -260,7 +268,7 @@ struct ObservedMachine {
 }
 
 impl ObservedMachine {
-    /// A machine that is believed although a known_hosts file meant to say more about it.
+    /// A warning if the server's host key was accepted although known_hosts has lines for it that could not be used.
     fn unusable_known_hosts_warning(&self, server: &ServerModel) -> Diagnostics {
         let unusable_known_hosts_lines: Vec<&str> = self.host.unusable_known_hosts_lines().collect();
         if unusable_known_hosts_lines.is_empty() {
@@ -300,12 +308,12 @@ impl ObservedMachine {
             None if !state.get(FACTS.sandbox_omits()).is_unknown() => {}
             _ => state.set(FACTS.sandbox_omits(), Value::Null),
         }
-        // These would show as drift on an unchanged server.
+        // Transient addresses are left out, since they would show as drift on an unchanged server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
         let is_its = |address: &IpAddr| Some(*address) == own || !facts.transient_addresses.contains(address);
         let all = facts.addresses.iter().copied();
         let mut addresses: Vec<IpAddr> = all.filter(is_usable_by_others).filter(is_its).collect();
-        // In a fixed order: interfaces that come up in another one are no change.
+        // Sorted, so that interfaces that come up in a different order cause no change.
         addresses.sort_unstable();
         addresses.dedup();
         let addresses: Vec<Value> = addresses.iter().map(|address| address.to_string().into()).collect();
@@ -314,7 +322,7 @@ impl ObservedMachine {
     }
 }
 
-/// Whether an address means the same machine to others: not loopback, not link-local.
+/// Whether other machines can use `address` for this machine: it is neither loopback nor link-local.
 fn is_usable_by_others(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
@@ -423,7 +431,8 @@ impl Resource for ServerResource {
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.observe_for_refresh(&server).await {
                 Ok(observed) => {
-                    // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
+                    // The cluster's plan fails if the server forwards no connections. An error here would also stop the
+                    // plan that removes this server.
                     if !observed.facts.supports_tunnels {
                         self.connections
                             .record_access_denial(&server, AccessDenial::TcpForwarding);

@@ -1,4 +1,4 @@
-//! Plans a server: which of its facts stay, and which are learnt again.
+//! Plans a server: which of its facts stay, and which the apply reads again.
 
 use super::machine::MachineRecord;
 use super::warnings::Warning;
@@ -32,11 +32,12 @@ impl ServerResource {
         planned.set(FACTS.bastion_host_key(), model::planned_bastion_key(prior, &planned));
         let elsewhere = model::may_be_another_machine(prior, &planned);
         if elsewhere {
-            // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
+            // The server may be another machine, with another host key. known_hosts decides whether that key is
+            // trusted, as for a new server.
             planned.set(FACTS.host_key(), Value::Unknown);
             planned.set(FACTS.bastion_host_key(), Value::Unknown);
         }
-        // The plan during the apply may leave open only what the plan before it has left open.
+        // The plan during the apply may leave unknown only the values that the plan before it left unknown.
         let may_be_new = elsewhere
             || !request.config.is_wholly_known()
             || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
@@ -56,7 +57,8 @@ impl ServerResource {
         planned
     }
 
-    /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
+    /// A warning if the SSH port of a new server is closed. The plan that Terraform repeats during the apply does not
+    /// probe the port, since the apply itself waits for it.
     async fn closed_ssh_port_warning(&self, config: &Value) -> Option<Diagnostic> {
         let server = config.known(SERVER.name())?;
         let subject = NoteSubject::NewServer(server.to_owned());
@@ -89,27 +91,30 @@ impl ServerResource {
         )
     }
 
-    /// Looks at the machine. One that does not answer may be a new one that still boots, so it is waited for.
+    /// Connects to the server, and returns whether it is a different machine than its private state records. A machine
+    /// that does not respond may be a new one that is still booting, so this waits for it. If it stays unreachable, the
+    /// result is false, with a warning.
     async fn is_new_machine(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
         let (Some(before), Ok(server)) = (MachineRecord::decode(private), from_value::<ServerModel>(prior)) else {
             return false;
         };
         let wait = |default| Some(timeouts::get_or_default(prior, FACTS.timeouts().create(), default));
-        // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
-        let patience = match terraform_command::has_refresh_false_option() {
+        // The protocol does not show whether this plan is part of an apply. One with `-refresh=false` must not wait for
+        // a dead server.
+        let max_wait = match terraform_command::has_refresh_false_option() {
             Some(true) => None,
             None if run_notes::no_process_has_refreshed() => wait(KNOWN_MACHINE_TIMEOUT),
             _ => wait(DEFAULT_CREATE_TIMEOUT),
         };
         let connected = self
             .connections
-            .connect(&server, patience.unwrap_or(READ_TIMEOUT), patience.is_some());
+            .connect(&server, max_wait.unwrap_or(READ_TIMEOUT), max_wait.is_some());
         let error = match connected.await {
             Ok(host) => match host.facts().await {
                 Ok(facts) => return MachineRecord::from_facts(&facts) != before,
                 Err(error) => error.to_string(),
             },
-            // The update says what to run.
+            // The update reports which command to run.
             Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => return true,
             Err(ConnectionError::Connect(error)) => error.to_string(),
             Err(_) => return false,

@@ -25,7 +25,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use warnings::Warning;
 
-/// How long a snapshot may take.
+/// How long a snapshot may take, if `timeouts` does not set it.
 const DEFAULT_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub struct SnapshotResource {
@@ -33,12 +33,12 @@ pub struct SnapshotResource {
 }
 
 impl SnapshotResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
-    /// The private state of a snapshot that was just written.
+    /// Records a snapshot that was just written as the newest one at its path, and returns the resource's private
+    /// state.
     fn record_written_snapshot(&self, taken: &TakenSnapshot) -> Vec<u8> {
         if let Some(newest) = self.connections.newest_objects() {
             newest.record_owner(&taken.file, taken.write_id.clone());
@@ -46,7 +46,8 @@ impl SnapshotResource {
         PrivateState::for_object(taken.write_id.clone()).encode()
     }
 
-    /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
+    /// Deletes the snapshot's `file`, unless a newer snapshot has overwritten it. In that case it returns a warning,
+    /// except if this run took the newer snapshot.
     async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
         let (store, own) = (
             self.connections.snapshot_stores().for_path(file),
@@ -68,7 +69,8 @@ impl SnapshotResource {
         store.delete(file).await.map(|()| Diagnostics::new())
     }
 
-    /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
+    /// Sets whether the snapshot file of `state` is protected from the retention of other snapshots. Only snapshots
+    /// with `directory` need that.
     async fn set_protected(&self, state: &Value, protected: bool) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => {
@@ -82,7 +84,7 @@ impl SnapshotResource {
         }
     }
 
-    async fn take_snapshot(&self, context: &Context, request: ApplyRequest, within: Duration) -> ApplyResponse {
+    async fn take_snapshot(&self, context: &Context, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
         let keep = |diagnostics| ApplyResponse {
             state: request.prior.clone(),
             private: request.private.clone(),
@@ -114,7 +116,7 @@ impl SnapshotResource {
             stop_token: &context.stop,
             on_progress: &|_| {},
         };
-        match tokio::time::timeout(within, taking.run()).await {
+        match tokio::time::timeout(timeout, taking.run()).await {
             Ok(Ok(taken)) => {
                 let state = state_with_snapshot(request.planned, &taken);
                 let released = self.set_protected(&request.prior, false).await;
@@ -142,7 +144,7 @@ impl SnapshotResource {
             Err(_) => {
                 let text = format!(
                     "The snapshot did not finish within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
-                    humantime::format_duration(within)
+                    humantime::format_duration(timeout)
                 );
                 keep(Diagnostic::error("The snapshot took too long", text).into())
             }
@@ -150,7 +152,8 @@ impl SnapshotResource {
     }
 }
 
-/// Whether the file is the one that a state of an older version has, which knows its checksum alone.
+/// Whether the local `file` has the SHA-256 `sha256`. A state of an older provider version identifies its snapshot only
+/// by that checksum.
 fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
     use sha2::{Digest as _, Sha256};
     let mut hash = Sha256::new();
@@ -209,7 +212,7 @@ impl Resource for SnapshotResource {
             Err(error) => (true, Diagnostic::from(Warning::FileNotChecked { file, error }).into()),
         };
         ReadResponse {
-            // One that is gone, or not whole any more, is taken again.
+            // A snapshot that is missing or incomplete is taken again.
             state: if there { request.state } else { Value::Null },
             private: request.private,
             diagnostics,
@@ -242,17 +245,18 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), DEFAULT_SNAPSHOT_TIMEOUT);
-        self.take_snapshot(context, request, within).await
+        let timeout =
+            timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), DEFAULT_SNAPSHOT_TIMEOUT);
+        self.take_snapshot(context, request, timeout).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
         if request.planned.get(SNAPSHOT.revision()).is_unknown() {
-            let within =
+            let timeout =
                 timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().update(), DEFAULT_SNAPSHOT_TIMEOUT);
-            return self.take_snapshot(context, request, within).await;
+            return self.take_snapshot(context, request, timeout).await;
         }
-        // Only the retention can concern the files that there are.
+        // Of the remaining changes, only the retention affects existing files.
         let changed = [SNAPSHOT.keep().untyped(), SNAPSHOT.max_age().untyped()]
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));

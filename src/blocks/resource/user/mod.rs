@@ -34,7 +34,6 @@ pub struct UserResource {
 }
 
 impl UserResource {
-    /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -44,10 +43,10 @@ impl UserResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, thing) = (user_name(state), AccessEntity::from_block(ENTITY_KIND, state));
+        let (name, entity) = (user_name(state), AccessEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::try_join!(
             api.user_roles(&name, REFRESH_TIMEOUT),
-            thing.refreshed_private_state(&api, &request.private)
+            entity.refreshed_private_state(&api, &request.private)
         )?;
         Ok(observed.map(|observed| {
             let mut now = state.clone();
@@ -73,7 +72,7 @@ impl UserResource {
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
         let updates = !prior.is_null();
-        let wanted = &DesiredUser {
+        let desired = &DesiredUser {
             name: user_name(planned),
             roles: role_names(planned),
             has_password: password.is_some(),
@@ -85,17 +84,17 @@ impl UserResource {
             },
         };
         let ours = updates || claim.was_left_by_previous_owner();
-        // Users of earlier releases have no note in etcd. A replacement or a restore may meet one.
+        // Users of earlier releases have no ownership claim in etcd. A replacement or a restore may meet such a user.
         let may_lack_note = PrivateState::decode(&request.private).object_id.is_some()
             || !planned.get(USER.cluster().restored()).is_null();
         match observed {
             None => claim.keep_record_on_failure(),
-            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_user_takeover(wanted)?,
+            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_user_takeover(desired)?,
             Some(_) => {}
         }
-        let mut calls = access::calls_to_reconcile_user(wanted, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
-        if updates && !wanted.password_may_be_stale {
-            // The plan did not show a role that was granted after it.
+        let mut calls = access::calls_to_reconcile_user(desired, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
+        if updates && !desired.password_may_be_stale {
+            // A role that was granted after the plan is not revoked, since the plan did not show it.
             calls.retain(
                 |call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !state_lists_role(prior, role)),
             );
@@ -123,12 +122,12 @@ impl UserResource {
             .connect_for_delete()
             .await?;
         let name = &user_name(prior);
-        let thing = AccessEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_object(&self.connections, &thing, api, private).await? {
+        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
+        if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
             return Ok(());
         }
-        if thing.is_being_replaced(private) {
-            return Ok(thing.leave_to_successor(api).await?);
+        if entity.is_being_replaced(private) {
+            return Ok(entity.leave_to_successor(api).await?);
         }
         let there = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
         perform_calls(
@@ -137,7 +136,7 @@ impl UserResource {
             None,
         )
         .await?;
-        Ok(thing.delete_owner_record(api).await?)
+        Ok(entity.delete_owner_record(api).await?)
     }
 }
 
@@ -150,7 +149,8 @@ fn role_names(block: &Value) -> BTreeSet<String> {
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// A state has a null in place of each role whose name was withheld.
+/// Whether the user's `roles` in `state` include `role`. A role whose name is not safe text was withheld, and any null
+/// in the list counts for it.
 fn state_lists_role(state: &Value, role: &str) -> bool {
     match as_safe_text(role.as_bytes()) {
         _ if role_names(state).contains(role) => true,
@@ -203,7 +203,7 @@ impl Resource for UserResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
-        // etcd gives no password to a user that was made without one, and takes none away.
+        // etcd can't add a password to a user that was created without one, or remove a user's password.
         let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
         let mut response = plan_resource(&self.connections, ENTITY_KIND, request);
         if other {

@@ -1,4 +1,4 @@
-//! The reasons against founding a cluster on a server, and their text.
+//! The reasons for refusing to bootstrap a cluster on a server, and their messages.
 
 use std::fmt;
 
@@ -11,34 +11,35 @@ pub enum BootstrapRefusal {
     K3s(K3sRefusal),
     #[strum(serialize = "unreached")]
     Unreachable(String),
-    /// It holds data of this cluster, and this run has not founded anything yet.
+    /// The server already holds data of this cluster in this directory, although this run has not bootstrapped
+    /// anything.
     #[strum(serialize = "holds-data")]
     HasMemberData(String),
-    /// It holds data, and nothing on it says of which cluster.
+    /// The server holds member data in this directory, and has no token that identifies the cluster.
     #[strum(serialize = "holds-unknown-data")]
     HasUnknownClusterData(String),
-    /// Nothing is mounted at this mount point, which is for its data.
+    /// Nothing is mounted at this mount point, which is for the member's data.
     #[strum(serialize = "disk-not-mounted")]
     DataDiskUnmounted(String),
-    /// It belongs to a cluster of this name with another token.
+    /// The server belongs to a cluster of the same name with this other token.
     OtherCluster(String),
-    /// Another process has a port of the member.
+    /// One of the member's ports is in use by the named process.
     #[strum(serialize = "port-taken")]
     PortInUse(u16, String),
-    /// Some founders have started and are no quorum. Other servers are wanted than those that found the cluster, or other peer ports.
+    /// Some initial members have started but are not a quorum, and the desired servers or peer ports have changed
+    /// since.
     #[strum(serialize = "incomplete")]
     PartlyBootstrapped {
-        /// How many were seen to have started.
+        /// How many initial members were observed to have started.
         started_count: usize,
-        /// How many found it.
         initial_member_count: usize,
     },
-    /// Members are founded or being founded, but not enough of them ever got their data, and this server's
-    /// permit is gone.
+    /// The server's bootstrap permit is gone and it has no data, and too few other members have data or a permit to
+    /// reach a quorum.
     PermitLost,
 }
 
-/// Says that a port is taken: by a process, or by the unit that listens for the preflight of a cluster.
+/// The message for a port that is in use, either by a process or by the preflight listener of a cluster.
 pub(crate) fn port_in_use_message(port: u16, process: &str) -> String {
     let cluster = process.strip_prefix("preflight-etcd-");
     match cluster.and_then(|name| name.strip_suffix(".service")) {

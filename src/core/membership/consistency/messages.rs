@@ -1,10 +1,11 @@
-//! The explanation of members that hold different data, and the ways on.
+//! The message that explains members with different data, and how to repair them.
 
 use std::fmt;
 
 use super::{AgreeingVoters, DataDivergence};
 
-/// The environment variable with `<cluster>/<server>`. A delete has no configuration, and the choice is for one apply.
+/// The environment variable in which the user names the member with the correct data, as `<cluster>/<server>`. It is no
+/// attribute, since a delete has no configuration and the choice is for one apply.
 pub const TRUSTED_MEMBER_VARIABLE: &str = "ETCD_TRUSTED_MEMBER";
 
 fn server_names(group: &AgreeingVoters) -> String {
@@ -14,7 +15,7 @@ fn server_names(group: &AgreeingVoters) -> String {
 }
 
 impl DataDivergence {
-    /// Which members differ, as a sentence without its full stop.
+    /// Describes which members hold different data, as a sentence without its period.
     pub fn summary(&self) -> String {
         let side = |group: &AgreeingVoters| match group.stale_revision {
             Some(revision) => format!("{} (only at revision {revision})", server_names(group)),
@@ -48,7 +49,7 @@ impl DataDivergence {
     }
 }
 
-/// As the rest of a sentence.
+/// Formats the finding and the repair advice, beginning in the middle of a sentence.
 impl fmt::Display for DataDivergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let save = match self.cluster.is_k3s {

@@ -1,6 +1,7 @@
 use super::*;
 
-/// Each voter as `hash`, `hash@compaction`, `<revision` if it is behind, `?` without a hash, or `-` if it does not answer.
+/// Compares voters that are written as `hash`, `hash@compaction`, `<revision` if behind, `?` without a hash, or `-` if
+/// not responding.
 fn divergence_from_spec(voters: &str, trusted: Option<&str>) -> Option<DataDivergence> {
     let reading = |(member_id, text): (u64, &str)| {
         let (value, compaction) = text.split_once('@').unwrap_or((text, "0"));

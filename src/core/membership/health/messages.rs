@@ -1,10 +1,10 @@
-//! The messages for problems and remarks.
+//! The messages for health problems and warnings.
 
 use std::fmt;
 
 use super::{HealthProblem, HealthWarning};
 
-/// As the rest of a sentence that begins with the member's server.
+/// Formats the warning as the rest of a sentence that begins with the name of the member's server.
 impl fmt::Display for HealthWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,7 +1,7 @@
 use super::*;
 
 fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHealth> {
-    let look = |network: &str| ObservedMemberHealth {
+    let member = |network: &str| ObservedMemberHealth {
         network: network.to_owned(),
         role: Some(MemberRole::Voter),
         leader_id: Some(1),
@@ -9,7 +9,7 @@ fn healthy_members(layout: &[(&str, &str)]) -> BTreeMap<String, ObservedMemberHe
     };
     layout
         .iter()
-        .map(|(name, network)| ((*name).to_owned(), look(network)))
+        .map(|(name, network)| ((*name).to_owned(), member(network)))
         .collect()
 }
 
@@ -31,9 +31,9 @@ fn a_healthy_cluster_has_no_problems() {
 
 #[test]
 fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("c1").unwrap().unreachable_reason = Some("no answer".to_owned());
-    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    members.get_mut("c1").unwrap().unreachable_reason = Some("no answer".to_owned());
+    let health = evaluate_health(&members, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), Some(true));
     assert_eq!(health.failures_tolerated, 0);
     assert_eq!(health.expendable_networks, ["c"], "it is lost already");
@@ -41,24 +41,24 @@ fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
         problem_messages(&health),
         ["c1: its server can't be reached: no answer"]
     );
-    looks.get_mut("b1").unwrap().inactive_service_state = Some("failed".to_owned());
-    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    members.get_mut("b1").unwrap().inactive_service_state = Some("failed".to_owned());
+    let health = evaluate_health(&members, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), None, "c1 may be well");
     assert!(problem_messages(&health)[0].starts_with("it is unknown whether there is a quorum. 1 of 3"));
-    looks.get_mut("a1").unwrap().unhealthy_reason = Some("no quorum confirms a read through it".to_owned());
-    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    members.get_mut("a1").unwrap().unhealthy_reason = Some("no quorum confirms a read through it".to_owned());
+    let health = evaluate_health(&members, &[], &MembersWithoutServer::default());
     assert_eq!(health.has_quorum(), Some(false));
     assert!(problem_messages(&health)[0].starts_with("no quorum: 0 of 3 voting members healthy, 2 needed"));
 }
 
-/// Three members, of which a1 leads, and through b1 no write passes.
+/// Three members, of which a1 leads and b1 reports stalled writes.
 fn members_with_stalled_writes() -> BTreeMap<String, ObservedMemberHealth> {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    for (id, (name, look)) in (1..).zip(&mut looks) {
-        (look.member_id, look.writes_are_stalled) = (Some(id), name == "b1");
-        look.stop_command = format!("stop {name}");
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    for (id, (name, member)) in (1..).zip(&mut members) {
+        (member.member_id, member.writes_are_stalled) = (Some(id), name == "b1");
+        member.stop_command = format!("stop {name}");
     }
-    looks
+    members
 }
 
 #[test]
@@ -73,35 +73,35 @@ fn stalled_writes_are_a_problem_although_there_is_a_quorum() {
 
 #[test]
 fn a_stalled_leader_is_to_be_stopped_only_if_the_others_are_a_quorum() {
-    let advises_stop = |looks| {
-        problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()))[0].contains("`stop a1`")
+    let advises_stop = |members| {
+        problem_messages(&evaluate_health(&members, &[], &MembersWithoutServer::default()))[0].contains("`stop a1`")
     };
-    let mut looks = members_with_stalled_writes();
-    looks.get_mut("a1").unwrap().unreachable_reason = Some("no answer".to_owned());
-    assert!(advises_stop(looks));
-    let mut looks = members_with_stalled_writes();
-    looks.get_mut("c1").unwrap().inactive_service_state = Some("failed".to_owned());
-    assert!(!advises_stop(looks));
+    let mut members = members_with_stalled_writes();
+    members.get_mut("a1").unwrap().unreachable_reason = Some("no answer".to_owned());
+    assert!(advises_stop(members));
+    let mut members = members_with_stalled_writes();
+    members.get_mut("c1").unwrap().inactive_service_state = Some("failed".to_owned());
+    assert!(!advises_stop(members));
 }
 
 #[test]
 fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
-    let mut looks = members_with_stalled_writes();
-    looks.get_mut("b1").unwrap().unhealthy_reason = Some("it has a separate quorum".to_owned());
-    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    let mut members = members_with_stalled_writes();
+    members.get_mut("b1").unwrap().unhealthy_reason = Some("it has a separate quorum".to_owned());
+    let health = evaluate_health(&members, &[], &MembersWithoutServer::default());
     assert!(matches!(health.problems[..], [HealthProblem::Unhealthy(..)]));
 }
 
 #[test]
 fn learners_and_unlisted_members_do_not_vote_but_foreign_ones_do() {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("b1").unwrap().role = Some(MemberRole::Learner);
-    looks.get_mut("c1").unwrap().role = Some(MemberRole::NotListed);
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    members.get_mut("b1").unwrap().role = Some(MemberRole::Learner);
+    members.get_mut("c1").unwrap().role = Some(MemberRole::NotListed);
     let elsewhere = MembersWithoutServer {
         members: vec!["old".to_owned()],
         ..MembersWithoutServer::default()
     };
-    let health = evaluate_health(&looks, &[], &elsewhere);
+    let health = evaluate_health(&members, &[], &elsewhere);
     assert_eq!((health.voters, health.quorum, health.healthy_voters), (2, 2, 1));
     assert_eq!(health.problems.len(), 3);
 }
@@ -118,8 +118,8 @@ fn a_disconnected_pair_is_reported_with_both_ends_and_the_rejection() {
         dial_error: Some("no answer within 3 s".to_owned()),
         ..ObservedPair::default()
     };
-    let looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
-    let health = evaluate_health(&looks, std::slice::from_ref(&pair), &MembersWithoutServer::default());
+    let members = healthy_members(&[("a1", "a"), ("b1", "b")]);
+    let health = evaluate_health(&members, std::slice::from_ref(&pair), &MembersWithoutServer::default());
     assert_eq!(
         problem_messages(&health),
         [
@@ -127,41 +127,41 @@ fn a_disconnected_pair_is_reported_with_both_ends_and_the_rejection() {
         ]
     );
     pair.rejected_connections = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
-    let health = evaluate_health(&looks, std::slice::from_ref(&pair), &MembersWithoutServer::default());
+    let health = evaluate_health(&members, std::slice::from_ref(&pair), &MembersWithoutServer::default());
     assert!(
         problem_messages(&health)[0]
             .ends_with("a1 rejected 14 connections from 203.0.113.29 in the last few minutes: tls: bad")
     );
-    let mut looks = looks;
-    looks.get_mut("a1").unwrap().inactive_service_state = Some("failed".to_owned());
-    let health = evaluate_health(&looks, &[pair], &MembersWithoutServer::default());
+    let mut members = members;
+    members.get_mut("a1").unwrap().inactive_service_state = Some("failed".to_owned());
+    let health = evaluate_health(&members, &[pair], &MembersWithoutServer::default());
     assert_eq!(health.problems.len(), 2, "that it is down is said once");
 }
 
 #[test]
 fn clock_skew_within_the_uncertainty_is_not_reported() {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b")]);
-    looks.get_mut("a1").unwrap().clock_offset_ms = Some((-200, 50));
-    looks.get_mut("b1").unwrap().clock_offset_ms = Some((1000, 150));
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b")]);
+    members.get_mut("a1").unwrap().clock_offset_ms = Some((-200, 50));
+    members.get_mut("b1").unwrap().clock_offset_ms = Some((1000, 150));
     assert_eq!(
-        evaluate_health(&looks, &[], &MembersWithoutServer::default()).clock_difference_ms,
+        evaluate_health(&members, &[], &MembersWithoutServer::default()).clock_difference_ms,
         1000
     );
     assert!(
-        evaluate_health(&looks, &[], &MembersWithoutServer::default())
+        evaluate_health(&members, &[], &MembersWithoutServer::default())
             .problems
             .is_empty()
     );
-    looks.get_mut("b1").unwrap().clock_offset_ms = Some((20_000, 150));
-    let health = evaluate_health(&looks, &[], &MembersWithoutServer::default());
+    members.get_mut("b1").unwrap().clock_offset_ms = Some((20_000, 150));
+    let health = evaluate_health(&members, &[], &MembersWithoutServer::default());
     assert!(problem_messages(&health)[0].starts_with("the clocks of a1 and b1 differ by 20.0 s or more"));
 }
 
 #[test]
 fn a_slow_or_lossy_path_is_reported_once() {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    for look in looks.values_mut() {
-        look.election_timeout_ms = Some(1000);
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    for member in members.values_mut() {
+        member.election_timeout_ms = Some(1000);
     }
     let pair = |from: &str, to: &str, ms: f64, lost: u64| ObservedPair {
         from: from.to_owned(),
@@ -174,7 +174,7 @@ fn a_slow_or_lossy_path_is_reported_once() {
     // One direction alone may be a moment's delay.
     let pairs = [pair("a1", "b1", 400.0, 3), pair("b1", "a1", 30.0, 0)];
     assert_eq!(
-        problem_messages(&evaluate_health(&looks, &pairs, &MembersWithoutServer::default())),
+        problem_messages(&evaluate_health(&members, &pairs, &MembersWithoutServer::default())),
         Vec::<String>::new()
     );
     let pairs = [
@@ -183,23 +183,23 @@ fn a_slow_or_lossy_path_is_reported_once() {
         pair("b1", "c1", 199.0, 22),
         pair("c1", "b1", 199.0, 0),
     ];
-    let said = problem_messages(&evaluate_health(&looks, &pairs, &MembersWithoutServer::default()));
-    assert_eq!(said.len(), 2, "{said:?}");
+    let reports = problem_messages(&evaluate_health(&members, &pairs, &MembersWithoutServer::default()));
+    assert_eq!(reports.len(), 2, "{reports:?}");
     assert!(
-        said[0].contains("takes 200 ms. That is too long for an election timeout of 1000 ms"),
-        "{said:?}"
+        reports[0].contains("takes 200 ms. That is too long for an election timeout of 1000 ms"),
+        "{reports:?}"
     );
-    assert!(said[0].contains("(200 and 2000, for example)"), "{said:?}");
+    assert!(reports[0].contains("(200 and 2000, for example)"), "{reports:?}");
     assert!(
-        said[1].starts_with("3.1% of the packets from c1 to a1 are lost"),
-        "{said:?}"
+        reports[1].starts_with("3.1% of the packets from c1 to a1 are lost"),
+        "{reports:?}"
     );
     let few = [ObservedPair {
         packets_sent_and_lost: Some((100, 40)),
         ..pair("a1", "b1", 1.0, 0)
     }];
     assert!(
-        evaluate_health(&looks, &few, &MembersWithoutServer::default())
+        evaluate_health(&members, &few, &MembersWithoutServer::default())
             .problems
             .is_empty(),
         "an outage that has just ended"
@@ -208,28 +208,28 @@ fn a_slow_or_lossy_path_is_reported_once() {
 
 #[test]
 fn a_slow_disk_and_a_port_in_use_are_reported() {
-    let mut looks = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
-    looks.get_mut("a1").unwrap().fsyncs = Some(FsyncStats::from((3, 150.0, 2)));
+    let mut members = healthy_members(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
+    members.get_mut("a1").unwrap().fsyncs = Some(FsyncStats::from((3, 150.0, 2)));
     assert_eq!(
         slow_fsync_ms(Some(FsyncStats::from((10, 150.0, 1)))),
         None,
         "it stood still once"
     );
-    looks.get_mut("b1").unwrap().fsyncs = Some(FsyncStats::from((2, 150.0, 2)));
-    let c1 = looks.get_mut("c1").unwrap();
+    members.get_mut("b1").unwrap().fsyncs = Some(FsyncStats::from((2, 150.0, 2)));
+    let c1 = members.get_mut("c1").unwrap();
     c1.inactive_service_state = Some("failed".to_owned());
     c1.ports_in_use = vec![(2380, "nc (process 7)".to_owned())];
-    let said = problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()));
+    let reports = problem_messages(&evaluate_health(&members, &[], &MembersWithoutServer::default()));
     assert!(
-        said[0].starts_with("a1: its disk takes 150 ms for a synchronous write"),
-        "{said:?}"
+        reports[0].starts_with("a1: its disk takes 150 ms for a synchronous write"),
+        "{reports:?}"
     );
-    assert!(said[1].starts_with("c1: etcd is not running"), "{said:?}");
+    assert!(reports[1].starts_with("c1: etcd is not running"), "{reports:?}");
     assert!(
-        said[2].starts_with("c1: etcd's port 2380 is in use by nc (process 7)"),
-        "{said:?}"
+        reports[2].starts_with("c1: etcd's port 2380 is in use by nc (process 7)"),
+        "{reports:?}"
     );
-    assert_eq!(said.len(), 3, "{said:?}");
+    assert_eq!(reports.len(), 3, "{reports:?}");
 }
 
 #[test]
@@ -253,12 +253,15 @@ fn a_verified_member_can_still_get_health_warnings() {
             HealthWarning::PeerTooFar("c1".to_owned(), 150.0, 800)
         ]
     );
-    let said: Vec<String> = all.iter().map(ToString::to_string).collect();
+    let reports: Vec<String> = all.iter().map(ToString::to_string).collect();
     assert!(
-        said[1].starts_with("has a clock that is 20.0 s behind the clock of the machine that runs Terraform"),
-        "{said:?}"
+        reports[1].starts_with("has a clock that is 20.0 s behind the clock of the machine that runs Terraform"),
+        "{reports:?}"
     );
-    assert!(said[2].starts_with("has a round trip of 150 ms to c1"), "{said:?}");
+    assert!(
+        reports[2].starts_with("has a round trip of 150 ms to c1"),
+        "{reports:?}"
+    );
 }
 
 #[test]
@@ -274,21 +277,21 @@ fn an_alarm_outlives_its_member() {
 
 #[test]
 fn alarms_full_databases_and_expiring_certificates_are_reported() {
-    let mut looks = healthy_members(&[("a1", "a")]);
-    let look = looks.get_mut("a1").unwrap();
-    look.alarms.insert("NOSPACE".to_owned());
-    look.db_size_and_quota = Some((90, 100));
-    look.days_to_certificate_expiry = BTreeMap::from([("peers".to_owned(), -1), ("clients".to_owned(), 300)]);
-    look.scheduled_snapshot_error = Some("its timer does not run".to_owned());
-    let said = problem_messages(&evaluate_health(&looks, &[], &MembersWithoutServer::default()));
-    assert_eq!(said.len(), 4, "{said:?}");
-    assert!(said[3].ends_with("its timer does not run"));
-    assert!(said[2].contains("peers has expired"));
+    let mut members = healthy_members(&[("a1", "a")]);
+    let member = members.get_mut("a1").unwrap();
+    member.alarms.insert("NOSPACE".to_owned());
+    member.db_size_and_quota = Some((90, 100));
+    member.days_to_certificate_expiry = BTreeMap::from([("peers".to_owned(), -1), ("clients".to_owned(), 300)]);
+    member.scheduled_snapshot_error = Some("its timer does not run".to_owned());
+    let reports = problem_messages(&evaluate_health(&members, &[], &MembersWithoutServer::default()));
+    assert_eq!(reports.len(), 4, "{reports:?}");
+    assert!(reports[3].ends_with("its timer does not run"));
+    assert!(reports[2].contains("peers has expired"));
 }
 
 #[test]
 fn two_outbound_only_networks_cannot_lose_their_only_relay() {
-    let look = |network: &str| {
+    let member = |network: &str| {
         (
             network.to_owned(),
             ObservedMemberHealth {
@@ -299,7 +302,7 @@ fn two_outbound_only_networks_cannot_lose_their_only_relay() {
         )
     };
     let health = evaluate_health(
-        &["cloud", "home", "office"].map(look).into(),
+        &["cloud", "home", "office"].map(member).into(),
         &[],
         &MembersWithoutServer::default(),
     );

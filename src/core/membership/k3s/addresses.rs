@@ -7,24 +7,27 @@ use super::{DatastoreState, ServerContents};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::quorum;
 
-/// What a server that was reached has of a member.
+/// Whether a reachable server has a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberPresence {
     Absent,
-    /// With the address in its options. A new machine with an old volume has no options.
+    /// The server has a member, with the member address from its options. A new machine with an old volume has no
+    /// options, and so no address.
     Present(Option<Ipv4Addr>),
 }
 
 impl MemberPresence {
-    pub fn from_contents(holding: &ServerContents, node_ip: Option<Ipv4Addr>) -> Self {
-        match holding.data == DatastoreState::Empty && !holding.is_running && holding.unmounted_mount_point.is_none() {
+    pub fn from_contents(contents: &ServerContents, node_ip: Option<Ipv4Addr>) -> Self {
+        match contents.data == DatastoreState::Empty && !contents.is_running && contents.unmounted_mount_point.is_none()
+        {
             true => Self::Absent,
             false => Self::Present(node_ip),
         }
     }
 }
 
-/// The addresses that stay, of those that a state has `stored`. The other servers get new ones. `moved` have another private address than in that state.
+/// The member addresses that are kept, out of those `stored` in the state. The other servers get new ones. `moved` are
+/// the servers whose private address differs from the state's.
 pub fn retained_member_addresses(
     stored: &BTreeMap<String, Ipv4Addr>,
     moved: &BTreeSet<String>,
@@ -97,7 +100,7 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, last)
     }
 
-    /// The address of `a2` after its private address has changed.
+    /// The member address that `a2` keeps after its private address has changed.
     fn address_after_move(a1: MemberPresence, a2: Option<MemberPresence>) -> Option<Ipv4Addr> {
         let stored = BTreeMap::from([("a1".to_owned(), private_ip(11)), ("a2".to_owned(), private_ip(12))]);
         let mut reached = BTreeMap::from([("a1".to_owned(), a1)]);

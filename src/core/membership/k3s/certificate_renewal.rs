@@ -1,17 +1,19 @@
-//! When k3s is restarted for its certificates. It renews them only at a start in their last 90 days (120 in later releases).
+//! When k3s is restarted for its certificates. It renews them only at a start in their last 90 days (120 in later
+//! releases).
 
 const RENEW_BEFORE_EXPIRY_SECONDS: i64 = 60 * 24 * 60 * 60;
 
 /// Certificates that expire soon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpiringCertificates {
-    /// The first expiry among them, as a Unix time.
+    /// The earliest expiry among the certificates, as a Unix time.
     pub earliest_expiry: i64,
-    /// Whether a restart has left them as they were. Another one would not help.
+    /// Whether a restart has already failed to renew the certificates, so that another one would not help.
     pub restart_did_not_renew: bool,
 }
 
-/// `restarted_with` is the first expiry at the last start that was to renew them.
+/// The certificates that are due for renewal, given their expiry times. `restarted_with` is the earliest expiry at the
+/// last restart that was meant to renew them.
 pub fn find_expiring_certificates(
     ends: impl Iterator<Item = i64>,
     restarted_with: Option<i64>,

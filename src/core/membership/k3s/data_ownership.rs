@@ -1,41 +1,43 @@
-//! Whether k3s' data is the cluster's, if the server lacks the file with the cluster's ID: a new machine got the old data volume, or a power cut
-//! emptied the file. The state has no IDs of k3s' etcd. Its certificate authority lies beside the data, and is the same on all servers.
+//! Decides whether k3s' data belongs to the cluster, if the server lacks the file with the cluster's ID: a new machine
+//! got the old data volume, or a power failure emptied the file. The state has no IDs of k3s' etcd, so the check uses
+//! that etcd's CA, which is stored next to the data and is the same on all servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DatastoreState, ServerContents};
 
-/// A server that was reached, and the authority of the etcd in its data.
+/// The contents of a reachable server, and the CA of the etcd in its data.
 pub type ServerWithEtcdCa<'a> = (&'a ServerContents, Option<&'a str>);
 
-/// The servers without an ID whose data is that of the existing cluster with this one. `servers`: how many the cluster has, reached or not.
+/// The servers that lack a cluster ID, but whose data belongs to the existing cluster with the ID `id`. `servers` is
+/// the number of all its servers, reachable or not.
 pub fn servers_with_recognized_data<'a>(
     id: &str,
     servers: usize,
     reached: &BTreeMap<&'a str, ServerWithEtcdCa<'_>>,
 ) -> BTreeSet<&'a str> {
     let with_data = || {
-        reached.iter().filter(|(_, (holding, _))| {
+        reached.iter().filter(|(_, (contents, _))| {
             matches!(
-                holding.data,
+                contents.data,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
         })
     };
-    let is_marked = |holding: &ServerContents| {
-        holding
+    let is_marked = |contents: &ServerContents| {
+        contents
             .cluster_id
             .as_deref()
-            .map_or(holding.has_bootstrapped_marker, |own| own == id)
+            .map_or(contents.has_bootstrapped_marker, |own| own == id)
     };
-    let marked = with_data().filter(|(_, (holding, _))| is_marked(holding));
-    let mut authorities: BTreeSet<Option<&str>> = marked.map(|(_, (_, authority))| *authority).collect();
+    let marked = with_data().filter(|(_, (contents, _))| is_marked(contents));
+    let mut cas: BTreeSet<Option<&str>> = marked.map(|(_, (_, ca))| *ca).collect();
     // All machines are new. k3s opens their data only with the token that the state has.
-    if authorities.is_empty() && with_data().count() == servers {
-        authorities = with_data().map(|(_, (_, authority))| *authority).collect();
+    if cas.is_empty() && with_data().count() == servers {
+        cas = with_data().map(|(_, (_, ca))| *ca).collect();
     }
-    let is_ours = |authority: Option<&str>| authority.is_some() && authorities.iter().eq([&authority]);
-    let own = with_data().filter(|(_, (holding, authority))| holding.cluster_id.is_none() && is_ours(*authority));
+    let is_ours = |ca: Option<&str>| ca.is_some() && cas.iter().eq([&ca]);
+    let own = with_data().filter(|(_, (contents, ca))| contents.cluster_id.is_none() && is_ours(*ca));
     own.map(|(name, _)| *name).collect()
 }
 
@@ -43,16 +45,17 @@ pub fn servers_with_recognized_data<'a>(
 mod tests {
     use super::*;
 
-    /// Of three servers. Each that was reached has an ID or none, and the data of an authority.
+    /// The recognized servers in a cluster of three. Each reachable server is given as its cluster ID, if any, and the
+    /// CA in its data.
     fn recognized_among(reached: &[(Option<&str>, &str)]) -> Vec<&'static str> {
-        let holding = |id: Option<&str>| ServerContents {
+        let contents = |id: Option<&str>| ServerContents {
             cluster_id: id.map(str::to_owned),
             data: DatastoreState::EtcdData,
             ..ServerContents::default()
         };
-        let holdings: Vec<_> = reached.iter().map(|(id, ca)| (holding(*id), Some(*ca))).collect();
-        let named = ["a", "b", "c"].into_iter().zip(&holdings);
-        let named = named.map(|(name, (holding, ca))| (name, (holding, *ca))).collect();
+        let all_contents: Vec<_> = reached.iter().map(|(id, ca)| (contents(*id), Some(*ca))).collect();
+        let named = ["a", "b", "c"].into_iter().zip(&all_contents);
+        let named = named.map(|(name, (contents, ca))| (name, (contents, *ca))).collect();
         servers_with_recognized_data("own", 3, &named).into_iter().collect()
     }
 

@@ -1,54 +1,59 @@
-//! The interfaces that carry the traffic of pods.
+//! Chooses the network interfaces that flannel uses for the traffic of pods.
 
 use super::shared_options::SharedOptions;
 
-/// The interfaces of each backend. flannel never deletes those of another backend, and their routes win over the new ones.
+/// The network interfaces of each flannel backend. flannel never deletes those of another backend, and their routes win
+/// over the new ones.
 const INTERFACES_BY_BACKEND: [(&str, [&str; 2]); 2] = [
     ("vxlan", ["flannel.1", "flannel-v6.1"]),
     ("wireguard-native", ["flannel-wg", "flannel-wg-v6"]),
 ];
 
-/// A server's interfaces, by name.
+/// The names of the network interfaces on a server that matter to flannel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkInterfaces {
-    /// The interface with the private address.
+    /// The network interface that has the server's private address.
     pub private_interface: Option<String>,
     /// The interface of the default route, which flannel takes unless `flannel-iface` names another one.
     pub default_route_interface: Option<String>,
     /// The value of `flannel-iface` that the provider has written.
     pub written_flannel_iface: Option<String>,
-    /// Whether one of the user's own files of options has `flannel-iface`.
+    /// Whether one of the user's own k3s configuration files sets `flannel-iface`.
     pub user_sets_flannel_iface: bool,
 }
 
-/// The value of `flannel-iface` that keeps pods on the private network. `None` if they need none. `is_chosen` says that `config` has the option.
+/// The value of `flannel-iface` that keeps the traffic of pods on the private network; `None` if the option is not
+/// needed. `is_chosen`: the user's `config` sets the option.
 #[must_use]
 pub fn desired_flannel_iface<'a>(
     options: &SharedOptions,
     is_chosen: bool,
-    seen: &'a NetworkInterfaces,
+    observation: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
     let is_off = options.has_value("flannel-external-ip", "true") || options.has_value("flannel-backend", "none");
-    if is_off || is_chosen || seen.user_sets_flannel_iface {
+    if is_off || is_chosen || observation.user_sets_flannel_iface {
         return None;
     }
-    match (&seen.private_interface, &seen.default_route_interface) {
+    match (&observation.private_interface, &observation.default_route_interface) {
         // An interface that is down for a moment is no reason for a restart.
-        (None, _) => seen.written_flannel_iface.as_deref(),
-        (private, default) if private == default => seen.written_flannel_iface.as_deref().and(private.as_deref()),
+        (None, _) => observation.written_flannel_iface.as_deref(),
+        (private, default) if private == default => {
+            observation.written_flannel_iface.as_deref().and(private.as_deref())
+        }
         (Some(private), _) => Some(private.as_str()).filter(|name| *name != "lo"),
     }
 }
 
-/// The interfaces to delete while k3s is stopped. Those of a backend that the provider has never configured may be another program's.
+/// The network interfaces of a previous flannel backend, which are deleted while k3s is stopped. Those of a backend
+/// that the provider has never configured may be another program's, and are kept.
 #[must_use]
-pub fn outdated_interfaces(wanted: &SharedOptions, before: Option<&SharedOptions>) -> Vec<&'static str> {
+pub fn outdated_interfaces(desired: &SharedOptions, before: Option<&SharedOptions>) -> Vec<&'static str> {
     let uses = |options: &SharedOptions, backend: &str| options.has_value("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
     let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
     INTERFACES_BY_BACKEND
         .into_iter()
-        .filter(|(backend, _)| !uses(wanted, backend) && is_left(backend))
+        .filter(|(backend, _)| !uses(desired, backend) && is_left(backend))
         .flat_map(|(_, interfaces)| interfaces)
         .collect()
 }
@@ -63,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_private_interface_is_named_only_where_flannel_would_take_another_one() {
-        let seen = |private: &str, default: &str, written: &str| {
+        let observation = |private: &str, default: &str, written: &str| {
             let name = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
             NetworkInterfaces {
                 private_interface: name(private),
@@ -72,17 +77,21 @@ mod tests {
                 user_sets_flannel_iface: false,
             }
         };
-        let (plain, two) = (single_option("debug", "true"), seen("eth0", "eth1", ""));
-        for (seen, wanted) in [
+        let (plain, two) = (single_option("debug", "true"), observation("eth0", "eth1", ""));
+        for (observation, desired) in [
             (two.clone(), Some("eth0")),
-            (seen("eth0", "", ""), Some("eth0")),
-            (seen("eth0", "eth0", ""), None),
-            (seen("eth0", "eth0", "eth0"), Some("eth0")),
-            (seen("enp7s0", "eth1", "eth0"), Some("enp7s0")),
-            (seen("", "eth1", "eth0"), Some("eth0")),
-            (seen("lo", "eth1", ""), None),
+            (observation("eth0", "", ""), Some("eth0")),
+            (observation("eth0", "eth0", ""), None),
+            (observation("eth0", "eth0", "eth0"), Some("eth0")),
+            (observation("enp7s0", "eth1", "eth0"), Some("enp7s0")),
+            (observation("", "eth1", "eth0"), Some("eth0")),
+            (observation("lo", "eth1", ""), None),
         ] {
-            assert_eq!(desired_flannel_iface(&plain, false, &seen), wanted, "{seen:?}");
+            assert_eq!(
+                desired_flannel_iface(&plain, false, &observation),
+                desired,
+                "{observation:?}"
+            );
         }
         assert_eq!(desired_flannel_iface(&plain, true, &two), None);
         for off in [
@@ -100,9 +109,9 @@ mod tests {
 
     #[test]
     fn only_interfaces_of_a_replaced_backend_are_deleted() {
-        let outdated = |before: &str, wanted: &str| {
-            let [before, wanted] = [before, wanted].map(|backend| single_option("flannel-backend", backend));
-            outdated_interfaces(&wanted, Some(&before)).first().copied()
+        let outdated = |before: &str, desired: &str| {
+            let [before, desired] = [before, desired].map(|backend| single_option("flannel-backend", backend));
+            outdated_interfaces(&desired, Some(&before)).first().copied()
         };
         assert_eq!(outdated("vxlan", "wireguard-native"), Some("flannel.1"));
         assert_eq!(outdated("wireguard-native", "wireguard-native"), Some("flannel.1"));

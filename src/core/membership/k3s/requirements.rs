@@ -28,28 +28,29 @@ pub enum StartRequirement {
     FlannelInterface,
 }
 
-/// The needs to look for on a server. `before` are the options that it has, and `is_as_wanted` says that it already runs with the wanted ones.
+/// The requirements to check on a server before k3s starts with the desired options. `before` are its current options,
+/// and `runs_as_desired` means that it already runs with the desired ones.
 #[must_use]
 pub fn requirements_to_check(
-    wanted: &SharedOptions,
+    desired: &SharedOptions,
     before: Option<&SharedOptions>,
     has_data: bool,
     has_agent: bool,
-    is_as_wanted: bool,
+    runs_as_desired: bool,
     names_interface: bool,
 ) -> Vec<StartRequirement> {
     let encrypts = |options: &SharedOptions| options.has_value("secrets-encryption", "true");
     let all = [
         (
-            has_data && encrypts(wanted) && !before.is_some_and(encrypts),
+            has_data && encrypts(desired) && !before.is_some_and(encrypts),
             StartRequirement::EncryptionKeyFile,
         ),
         (
-            has_agent && !is_as_wanted && wanted.has_value("flannel-backend", "wireguard-native"),
+            has_agent && !runs_as_desired && desired.has_value("flannel-backend", "wireguard-native"),
             StartRequirement::WireGuardSupport,
         ),
         (
-            has_agent && !is_as_wanted && names_interface && !wanted.has_value("flannel-backend", "none"),
+            has_agent && !runs_as_desired && names_interface && !desired.has_value("flannel-backend", "none"),
             StartRequirement::FlannelInterface,
         ),
     ];

@@ -1,15 +1,16 @@
-//! Options that must be equal on all servers of a k3s cluster. If a joining server differs from the server that it joins through, k3s refuses it. A
-//! server with data is not checked, and may misbehave.
+//! Options that must be equal on all servers of a k3s cluster. If a joining server differs from the server that it
+//! joins through, k3s refuses it. A server with data is not checked, and may misbehave.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// Of these options one is the way the cluster was made: addresses and names of services, pods and tokens follow from it.
+/// The options that can't change after the bootstrap, because the addresses and names of services, pods and tokens
+/// follow from them.
 const IMMUTABLE_OPTIONS: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
-/// The one thing of `disable` that k3s compares.
+/// The option `disable`, and the only one of its values that k3s compares between servers.
 const COMPARED_DISABLE_ENTRY: (&str, &str) = ("disable", "servicelb");
-/// The options that are true or false.
+/// The shared options whose value is true or false.
 const BOOLEAN_OPTIONS: [&str; 8] = [
     "disable-cloud-controller",
     "disable-helm-controller",
@@ -20,9 +21,10 @@ const BOOLEAN_OPTIONS: [&str; 8] = [
     "secrets-encryption",
     "supervisor-metrics",
 ];
-/// The others, and what they are where nothing is said.
+/// The shared options whose value is a string, each with its default.
 const STRING_OPTION_DEFAULTS: [(&str, &str); 7] = [
-    // k3s compares no paths. But a joining server logs in with its agent token, and the provider gives each token a file of another name.
+    // k3s compares no paths. But a joining server logs in with its agent token, and the provider gives each token a
+    // file of another name.
     ("agent-token-file", ""),
     ("cluster-cidr", "10.42.0.0/16"),
     ("service-cidr", "10.43.0.0/16"),
@@ -32,11 +34,11 @@ const STRING_OPTION_DEFAULTS: [(&str, &str); 7] = [
     ("secrets-encryption-provider", "aescbc"),
 ];
 
-/// A server's values of these options, with defaults, as k3s compares them.
+/// A server's values of the options that all servers must share, with defaults filled in, as k3s compares them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedOptions(BTreeMap<&'static str, String>);
 
-/// An option in which two servers differ, or a server before and after.
+/// A shared option whose value differs between two servers, or between a server's old and new configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OptionDifference {
     pub option: &'static str,
@@ -101,7 +103,7 @@ impl SharedOptions {
         self.0.get(option).is_some_and(|own| own == value)
     }
 
-    /// In what it differs from another server's.
+    /// The options whose values differ from those in `other`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<OptionDifference> {
         let pairs = self.0.iter().zip(other.0.values());
@@ -120,7 +122,8 @@ impl SharedOptions {
         all
     }
 
-    /// The differences that need a new cluster: no restart can apply them.
+    /// The changes since `before` in options that are fixed at the bootstrap. They need a new cluster, since no restart
+    /// can apply them.
     #[must_use]
     pub fn immutable_changes(&self, before: &Self) -> Vec<OptionDifference> {
         let mut all = self.differences(before);
@@ -129,7 +132,7 @@ impl SharedOptions {
     }
 }
 
-/// Where k3s has the DNS of a range of services unless it is told.
+/// The address that k3s gives to the cluster DNS by default: the tenth one of the service range.
 fn default_dns_address(range: &str) -> String {
     let first = range
         .split_once('/')
@@ -140,18 +143,18 @@ fn default_dns_address(range: &str) -> String {
     }
 }
 
-/// Whether a server may join now.
+/// Whether a server's shared options let it join now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinOptionsCheck {
     OptionsMatch,
-    /// Others are about to be restarted with the same options.
+    /// The named server has different options, but servers are about to be restarted with matching ones.
     WaitForRestart(String, Vec<OptionDifference>),
-    /// k3s would refuse it: this server has others.
+    /// The named server has different options, so k3s would refuse the join.
     OptionsDiffer(String, Vec<OptionDifference>),
 }
 
-/// Decides on joining by comparing these options with those of the cluster's servers. If nothing differs, the server does not wait: a restart may
-/// need its vote.
+/// Decides whether a server may join, by comparing its shared options with those of the cluster's servers. If nothing
+/// differs, the server does not wait: a restart may need its vote.
 #[must_use]
 pub fn check_join_options(
     own: &SharedOptions,
@@ -216,8 +219,8 @@ mod tests {
         assert_eq!(named(changed("cluster-domain", "k3s.example")), ["cluster-domain"]);
         assert!(changed("flannel-backend", "wireguard-native").is_empty());
         assert!(changed("disable", "servicelb").is_empty());
-        let says = &changed("cluster-domain", "x")[0];
-        assert_eq!(says.to_string(), r#"cluster-domain is "x" and not "cluster.local""#);
+        let report = &changed("cluster-domain", "x")[0];
+        assert_eq!(report.to_string(), r#"cluster-domain is "x" and not "cluster.local""#);
     }
 
     #[test]

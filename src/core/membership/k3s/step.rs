@@ -1,5 +1,6 @@
-//! The next step of a k3s server. It restarts and joins by the rules of every member ([`crate::core::membership::member`]). It founds alone, adds itself
-//! to the member list, and is ready later than its etcd.
+//! Decides the next step of a k3s server. It restarts and joins by the same rules as every member
+//! ([`crate::core::membership::member`]). Unlike those, it bootstraps alone, adds itself to the member list, and is
+//! ready later than its etcd.
 
 use std::collections::BTreeMap;
 
@@ -10,49 +11,50 @@ use crate::core::membership::member::{
     ReportedRole, RunMemory, StartMode, next_join_step, step_before_restart,
 };
 
-/// How often to look again if no server has the permit. Another process may have taken it a moment ago, and start k3s with it.
+/// How often to observe the servers again if none has the bootstrap permit. Another process may have just taken it, and
+/// be starting k3s with it.
 const MAX_PERMIT_RETRIES: u8 = 5;
 
 pub type Step = member::Step<Operation>;
 
-/// The operations that only k3s knows.
+/// The operations that exist only for k3s servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Take the turn in this process. Then observe the server, and ask the members.
+    /// Take the cluster's turn in this process. Then observe the server, and survey the members.
     TakeClusterTurn,
-    /// See the data and permits of all servers.
+    /// Observe the data and permits of all servers.
     ObserveAllServers,
-    /// See whether the other servers run, with valid certificates.
+    /// Observe whether the other servers run k3s with valid certificates.
     CheckOthersAreRunning,
-    /// Take the cluster's lock, and ask the members once more.
+    /// Take the cluster's lock, and survey the members once more.
     TakeClusterLock,
-    /// Take the permit from this server, and start k3s with it. Only one process can take it.
+    /// Take the bootstrap permit from the named server, and start k3s with it. Only one process can take it.
     Bootstrap(String),
-    /// Bring the files into place and start k3s.
+    /// Install the files and start k3s in this mode. The second field is the progress after the start.
     InstallAndStart(StartMode, StartProgress),
-    /// Wait until k3s says that it is ready.
+    /// Wait until k3s reports that it is ready.
     AwaitReady,
-    /// Note on the server that k3s was started with its present files.
+    /// Record on the server that k3s was started with its current files.
     RecordStart,
-    /// Give the turn to others for a moment. If the time is up, this is the reason.
+    /// Give the cluster's turn to other servers for a moment. The field is the refusal to report if the wait times out.
     YieldTurn(K3sChangeRefusal),
 }
 
-/// How far a run has brought a server.
+/// How far a run has come with starting k3s on a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartProgress {
     /// The run has not started k3s.
     #[default]
     NotStarted,
-    /// It gets ready by itself.
+    /// k3s was started, and gets ready without further steps.
     Started,
-    /// It gets ready once it is a voter.
+    /// k3s was started to join, and gets ready once its member is a voter.
     Joining,
-    /// It gets ready once enough others run.
+    /// k3s was started without a quorum, and gets ready once enough other servers run.
     StartedWithoutQuorum,
-    /// A server that is started later waits for the quorum.
+    /// k3s is left running before it is ready. A server that is started later waits for the quorum.
     LeftRunning,
-    /// k3s said that it is ready.
+    /// k3s reported that it is ready.
     Ready,
 }
 
@@ -63,29 +65,30 @@ pub enum UnlistedReason {
     Removed,
     /// A member has the server's name at another address.
     ListedAtOtherAddress,
-    /// Its etcd answers as a member of another cluster.
+    /// The server's etcd responds as a member of another cluster.
     SplitBrain,
 }
 
-/// The facts about a k3s server, beside those that every member has.
+/// The inputs of the next step that are specific to a k3s server, in addition to those that every member has.
 #[derive(Clone, Debug, Default)]
 pub struct K3sServerFacts {
     pub server: String,
-    /// The number of servers with etcd in them. 0 with a `datastore`.
+    /// The number of servers with an embedded etcd; 0 with a `datastore`.
     pub etcd_server_count: usize,
-    /// How far the run has come.
+    /// How far the run has come with starting this server.
     pub progress: StartProgress,
-    /// All servers, if they were observed since the last look at the cluster.
+    /// All servers of the cluster; `None` unless they were observed since the last survey of the members.
     pub observed_servers: Option<BTreeMap<String, ObservedServer>>,
-    /// The other servers with k3s, under the same condition.
+    /// The states of the other k3s servers; `None` unless they were observed since the last survey of the members.
     pub other_server_states: Option<Vec<OtherServerState>>,
-    /// Whether the options of the running servers let it join, under the same condition.
+    /// Whether the options of the running servers let this one join; `None` unless they were observed since the last
+    /// survey of the members.
     pub join_options_check: Option<JoinOptionsCheck>,
-    /// Only of use if the member list lacks the server.
+    /// Why the member list lacks the server. The value has no meaning if the server is listed.
     pub unlisted_reason: UnlistedReason,
-    /// Whether the member list is from under the cluster's lock, and from after the servers were observed.
+    /// Whether the member list was read under the cluster's lock, and after the servers were observed.
     pub surveyed_under_lock: bool,
-    /// Whether another member is a learner, also at an address that no server has.
+    /// Whether another member is a learner, even one at an address that no server has.
     pub has_other_learner: bool,
     /// Whether there is a quorum, and no member list that most members confirm.
     pub member_list_is_unconfirmed: bool,
@@ -125,7 +128,8 @@ pub fn next_step(
     }
 }
 
-/// The start of a stopped server needs none. An alarm may keep etcd from granting it.
+/// Whether a step needs the cluster's lock. The start of a stopped server does not, since an alarm may keep etcd from
+/// granting the lock.
 fn needs_cluster_lock(step: &Step) -> bool {
     matches!(
         step,
@@ -190,9 +194,9 @@ fn next_step_before_start(
             Step::Perform(Operation::YieldTurn(K3sChangeRefusal::BlockedByServer(server, why)))
         }
         super::StartDecision::Refuse(server, why) => refusal_step(K3sChangeRefusal::BlockedByServer(server, why)),
-        super::StartDecision::WaitForBootstrap(founder) => {
-            Step::Perform(Operation::YieldTurn(K3sChangeRefusal::BootstrapInProgress(founder)))
-        }
+        super::StartDecision::WaitForBootstrap(initial_member) => Step::Perform(Operation::YieldTurn(
+            K3sChangeRefusal::BootstrapInProgress(initial_member),
+        )),
         super::StartDecision::Bootstrap(holder) => Step::Perform(Operation::Bootstrap(holder)),
         super::StartDecision::MoveDataAside => Step::MoveDataAside,
         super::StartDecision::JoinThrough(_) => next_step_to_join_k3s(memory, desired, facts),
@@ -210,13 +214,15 @@ fn next_step_before_start(
     }
 }
 
-/// The step for a server that can't continue with its data. Without a quorum, nothing proves that its member was removed.
+/// The step for a server that can't continue with its data. Without a quorum, nothing proves that its member was
+/// removed.
 fn step_for_unusable_data(cluster: ObservedCluster, memory: &RunMemory, facts: &K3sServerFacts) -> Option<Step> {
     // Two processes would have one ID, and vote twice.
     if memory.copied_data_damage.is_some() {
         return Some(Step::Refuse(MemberRefusal::CopiedData));
     }
-    if !matches!(cluster, ObservedCluster::HasLeader(lives) if lives.own_status == MemberListStatus::NotListed) {
+    if !matches!(cluster, ObservedCluster::HasLeader(live_cluster) if live_cluster.own_status == MemberListStatus::NotListed)
+    {
         return None;
     }
     match facts.unlisted_reason {
@@ -226,7 +232,8 @@ fn step_for_unusable_data(cluster: ObservedCluster, memory: &RunMemory, facts: &
     }
 }
 
-/// Only a restart renews k3s' certificates. If they have expired on several servers, no quorum can answer before that.
+/// The next step of a server that needs a restart. Only a restart renews k3s' certificates, so it goes ahead without a
+/// quorum if they have expired on several servers.
 fn next_restart_step(
     observed: &ObservedMember,
     memory: &RunMemory,
@@ -257,7 +264,7 @@ fn next_step_to_join_k3s(memory: &RunMemory, desired: &DesiredMember, facts: &K3
         next_join_step(memory, desired, starts.clone()),
         facts.join_options_check.clone(),
     ) {
-        // k3s promotes learners by itself, so one that does not answer may vote by now.
+        // k3s promotes learners by itself, so one that does not respond may vote by now.
         (Step::RemoveLeftoverMember, _) => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
         (step, _) if step != starts => step,
         _ if facts.has_other_learner => refusal_step(K3sChangeRefusal::UnresponsiveLearner),

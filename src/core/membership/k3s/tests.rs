@@ -16,7 +16,7 @@ fn reachable_server(data: DatastoreState, has_bootstrap_permit: bool, is_running
 
 fn server_map(all: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
     all.iter()
-        .map(|(name, seen)| ((*name).to_owned(), seen.clone()))
+        .map(|(name, observation)| ((*name).to_owned(), observation.clone()))
         .collect()
 }
 
@@ -37,17 +37,17 @@ fn the_first_server_gets_the_permit() {
         StartDecision::WaitForBootstrap("a".to_owned())
     );
     assert!(!bootstrap_permit_is_lost(&started));
-    let founded = server_map(&[
+    let bootstrapped = server_map(&[
         ("a", reachable_server(DatastoreState::EtcdData, false, true)),
         ("b", reachable_server(DatastoreState::Empty, true, false)),
         ("c", ObservedServer::Unreachable("off".to_owned())),
     ]);
     assert_eq!(
-        decide_start("id", "b", &founded),
+        decide_start("id", "b", &bootstrapped),
         StartDecision::JoinThrough(vec!["a".to_owned()]),
         "a permit is void then"
     );
-    assert_eq!(decide_start("id", "a", &founded), StartDecision::ResumeWithData);
+    assert_eq!(decide_start("id", "a", &bootstrapped), StartDecision::ResumeWithData);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_removed_member_rejoins_and_never_bootstraps() {
         decide_start("id", "a", &with(&[("b", live.clone())])),
         StartDecision::MoveDataAside
     );
-    // No server joins through it, and it is no reason to found.
+    // No server joins through it, and it is no reason to bootstrap.
     let empty = with(&[("b", reachable_server(DatastoreState::Empty, true, false))]);
     for name in ["a", "b"] {
         assert_eq!(
@@ -128,24 +128,24 @@ fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
 }
 
 proptest! {
-    /// No server founds if any server has data or is unreachable.
+    /// No server bootstraps if any server has data or is unreachable.
     #[test]
-    fn a_cluster_is_never_bootstrapped_twice(seen in prop::collection::vec(any_observed_server(), 1..5), who in 0usize..5) {
+    fn a_cluster_is_never_bootstrapped_twice(observation in prop::collection::vec(any_observed_server(), 1..5), who in 0usize..5) {
         let all: BTreeMap<String, ObservedServer> =
-            seen.iter().enumerate().map(|(number, seen)| (format!("s{number}"), seen.clone())).collect();
-        let empty = |seen: &ObservedServer| matches!(seen, ObservedServer::Reachable(holding) if holding.data == DatastoreState::Empty);
+            observation.iter().enumerate().map(|(number, observation)| (format!("s{number}"), observation.clone())).collect();
+        let empty = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.data == DatastoreState::Empty);
         if choose_bootstrap_server("id", &all).is_ok() {
-            prop_assert!(seen.iter().all(empty));
+            prop_assert!(observation.iter().all(empty));
         }
         match decide_start("id", &format!("s{who}"), &all) {
             StartDecision::Bootstrap(_) => {
-                prop_assert!(seen.iter().all(empty));
+                prop_assert!(observation.iter().all(empty));
             }
             StartDecision::JoinThrough(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),
             _ => {}
         }
         if bootstrap_permit_is_lost(&all) {
-            prop_assert!(seen.iter().all(empty) && !any_server_has_data(&all));
+            prop_assert!(observation.iter().all(empty) && !any_server_has_data(&all));
         }
     }
 }

@@ -1,18 +1,19 @@
 //! The token that a k3s server may start with.
 //!
-//! k3s encrypts its authorities with the token, and does not start with another one. `k3s token rotate` encrypts them again, and stores the new token on
-//! that one server (<https://docs.k3s.io/cli/token>).
+//! k3s encrypts its CAs with the token, and does not start with another one. `k3s token rotate` encrypts them again,
+//! and stores the new token on that one server (<https://docs.k3s.io/cli/token>).
 
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 
-/// Compares tokens, and does not show them.
+/// A hash of a k3s token, for comparing tokens without revealing them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenFingerprint([u8; 32]);
 
 impl TokenFingerprint {
-    /// The same for the short form and for `K10<sum>::server:<secret>`.
+    /// Hashes a token's secret. The short form and the full form `K10<hash>::server:<secret>` give the same
+    /// fingerprint.
     pub fn from_token(token: &str) -> Self {
         let token = token.trim();
         let long = token
@@ -24,16 +25,16 @@ impl TokenFingerprint {
 
 #[derive(Clone, Debug, Default)]
 pub struct ServerTokenState {
-    /// The version of its program, if that runs.
+    /// The version of k3s on the server; `None` if k3s does not run.
     pub running_k3s_version: Option<String>,
-    /// The token that the provider gave it.
+    /// The token that the provider configured on the server.
     pub configured_token: Option<TokenFingerprint>,
-    /// The token that the provider gave it before that one.
+    /// The token that the provider had configured on the server before the current one.
     pub previous_configured_token: Option<TokenFingerprint>,
     pub token_stored_by_k3s: Option<TokenFingerprint>,
-    /// Whether k3s stored its token after the provider gave one.
+    /// Whether k3s stored its token after the provider configured one.
     pub stored_after_configured: bool,
-    /// Whether it has the file for `secrets-encryption`, which k3s also keeps in its datastore.
+    /// Whether the server has the key file for `secrets-encryption`, which k3s also keeps in its datastore.
     pub has_encryption_file: bool,
 }
 
@@ -41,7 +42,7 @@ pub struct ServerTokenState {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-token-")]
 pub enum TokenMismatch {
-    /// The cluster has a newer one.
+    /// The token was rotated on the named server, so the cluster has a newer one.
     #[error(
         "The token was rotated on server {0}, and k3s would not start with the previous token. This step changed nothing. Write the new token into `token` or \
          `token_wo`, and apply. The new token is in /var/lib/rancher/k3s/server/token on that server. If the rotation failed, write the previous token \
@@ -49,14 +50,14 @@ pub enum TokenMismatch {
     )]
     #[strum(serialize = "rotated")]
     RotatedOnServer(String),
-    /// An earlier apply has replaced it.
+    /// An earlier apply has replaced this token on the named server.
     #[error(
         "An earlier apply replaced this token on server {0}. This step changed nothing. Put the new token back into the configuration. If the rotation had \
          failed, delete /etc/etcd-k3s/*/former-token on all servers"
     )]
     #[strum(serialize = "replaced")]
     ReplacedByEarlierApply(String),
-    /// The cluster does not know it.
+    /// No reachable server has stored this token.
     #[error(
         "No server that was reached has this token, and k3s would not start with it. This step changed nothing. Put the cluster's token back into the \
          configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
@@ -73,7 +74,7 @@ pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, ServerToken
         .any(|peer| peer.token_stored_by_k3s == Some(TokenFingerprint::from_token(token)))
 }
 
-/// Whether a server was given another token than k3s has stored somewhere.
+/// Whether the token that is configured on `server` differs from one that k3s has stored on any server.
 pub fn configured_token_differs(server: &str, peers: &BTreeMap<String, ServerTokenState>) -> bool {
     let given = peers.get(server).and_then(|own| own.configured_token);
     given.is_some()
@@ -91,11 +92,11 @@ pub fn needs_token_update(
     server: &str,
     peers: &BTreeMap<String, ServerTokenState>,
 ) -> Result<bool, TokenMismatch> {
-    let wanted = token.map(TokenFingerprint::from_token);
+    let desired = token.map(TokenFingerprint::from_token);
     let mut rotated = peers.iter().filter(|(_, peer)| {
         peer.stored_after_configured
             && peer.token_stored_by_k3s != peer.configured_token
-            && peer.token_stored_by_k3s != wanted
+            && peer.token_stored_by_k3s != desired
     });
     if let Some((name, _)) = rotated.next() {
         return Err(TokenMismatch::RotatedOnServer(name.clone()));
@@ -103,12 +104,12 @@ pub fn needs_token_update(
     // A server that has not restarted yet still stores the previous token.
     if let Some((name, _)) = peers
         .iter()
-        .find(|(_, peer)| wanted.is_some() && peer.previous_configured_token == wanted)
+        .find(|(_, peer)| desired.is_some() && peer.previous_configured_token == desired)
     {
         return Err(TokenMismatch::ReplacedByEarlierApply(name.clone()));
     }
     match (token, peers.get(server).and_then(|own| own.configured_token)) {
-        (Some(token), given @ Some(_)) if given != wanted => {
+        (Some(token), given @ Some(_)) if given != desired => {
             let fits =
                 is_stored_on_any_server(token, peers) || peers.values().all(|peer| peer.token_stored_by_k3s.is_none());
             fits.then_some(true).ok_or(TokenMismatch::UnknownToCluster)

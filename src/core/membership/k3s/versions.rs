@@ -1,15 +1,17 @@
-//! Which version of k3s may follow another one. The rules are those of Kubernetes and of etcd (<https://docs.k3s.io/upgrades>).
+//! Which version of k3s may follow another one. The rules are those of Kubernetes and of etcd
+//! (<https://docs.k3s.io/upgrades>).
 
-/// Why one can't follow the other.
+/// Why k3s can't change from one version to another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
 pub enum VersionRefusal {
-    /// An earlier minor version.
+    /// The new version has an earlier minor version.
     #[error(
         "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote"
     )]
     #[strum(serialize = "downgrade")]
     Downgrade,
+    /// The upgrade brings etcd 3.6 before the cluster has run 3.5.26, so removed members would reappear:
     /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
     #[error(
         "k3s v1.34 has etcd 3.6, and removed members reappear unless the cluster has run etcd 3.5.26 first. Install v1.33.8 or a later v1.33 on all \
@@ -17,7 +19,7 @@ pub enum VersionRefusal {
     )]
     #[strum(serialize = "source-too-old")]
     EmbeddedEtcdTooOld,
-    /// Minor versions would be left out.
+    /// The upgrade would skip at least one minor version.
     #[error("k3s must be upgraded one minor version at a time. Install {next_minor} on all servers first")]
     #[strum(serialize = "skips-minor")]
     SkipsMinorVersion { next_minor: String },
@@ -28,10 +30,12 @@ fn parse_major_minor(version: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-/// Whether a server with data of one version may run another one. A version that can't be parsed is allowed.
+/// Checks that a server with data of version `from` may run version `to`: no downgrade, and no skipped minor version. A
+/// version that can't be parsed is allowed.
 ///
 /// # Errors
-/// [`VersionRefusal`] if not.
+///
+/// [`VersionRefusal`] if it may not.
 pub fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefusal> {
     let (Some((major, before)), Some((wanted_major, after))) = (parse_major_minor(from), parse_major_minor(to)) else {
         return Ok(());
@@ -46,10 +50,12 @@ pub fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefus
     Ok(())
 }
 
-/// The same for a server with an embedded etcd, if `has_etcd`.
+/// Checks a change of version like [`check_minor_version_step`]. If the server `has_etcd`, it also checks that the
+/// embedded etcd can be upgraded.
 ///
 /// # Errors
-/// [`VersionRefusal`] if not.
+///
+/// [`VersionRefusal`] if the change is not allowed.
 pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), VersionRefusal> {
     check_minor_version_step(from, to)?;
     let patch = from
@@ -64,7 +70,8 @@ pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), Version
     }
 }
 
-/// The first running server beside which a server can't begin to run this minor version. In an upgrade, some are one ahead.
+/// The first running server whose version keeps another server from starting with version `to`, with that version and
+/// the reason. Only servers of the oldest minor version count, since some are one ahead during an upgrade.
 pub fn first_incompatible_server<'a>(
     to: &str,
     others: &[(&'a str, &'a str)],
@@ -80,7 +87,8 @@ pub fn first_incompatible_server<'a>(
     behind.find_map(|(name, version)| Some((*name, *version, check_upgrade(version, to, has_etcd).err()?)))
 }
 
-/// The minor versions on both sides of a step that can't be undone, if this change is one. `v1.33` and `v1.34`, for example.
+/// The old and the new minor version, such as `v1.33` and `v1.34`, if this change is an allowed upgrade that can't be
+/// undone.
 pub fn irreversible_upgrade(from: &str, to: &str) -> Option<(String, String)> {
     let (before, after) = (parse_major_minor(from)?, parse_major_minor(to)?);
     let text = |(major, minor): (u32, u32)| format!("v{major}.{minor}");

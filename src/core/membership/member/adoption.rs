@@ -1,7 +1,6 @@
-//! A member that another service runs, and that is to run under this provider's: once it was stopped there it goes on here with
-//! its data, as the same member, and then its peer URL becomes its name. Killed between any two steps, the marks on the server
-//! say how far it has come.
-//!
+//! Adopts a member from a foreign service, one that this provider did not install. The member is stopped there and
+//! continues under the provider's service, with its data and its ID. Then its peer URL is changed to its stable name.
+//! If a run is killed between any two steps, the markers on the server show how far it has come.
 #![doc = include_str!("adoption.md")]
 
 use super::{MemberRefusal, Operation, ReportedRole, RunMemory, Step, step_before_restart};
@@ -10,21 +9,23 @@ use crate::core::membership::member::DesiredMember;
 /// How far the adoption of a member has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdoptionStage {
-    /// Its foreign service runs it.
+    /// The foreign service still runs the member.
     ForeignServiceRunning,
-    /// Its foreign service is stopped, and the adoption has not begun.
+    /// The foreign service is stopped, and the adoption has not begun.
     ForeignServiceStopped,
-    /// Its foreign service runs, and the member was not imported.
+    /// The foreign service runs a member that was not imported into the state.
     NotImported,
-    /// All files are in place, and it was to be taken from its foreign service; its own does not run it yet.
+    /// All files are in place and the handover from the foreign service has begun, but the provider's service does not
+    /// run the member yet.
     HandoverBegun,
-    /// It runs under its own service; the cluster has its previous peer URLs, or others may not dial it by its name yet.
+    /// The member runs under the provider's service. The member list still has its previous peer URLs, or the others
+    /// may not dial it by its stable name yet.
     UpdatingPeerUrl,
-    /// Its own service has exited, and its return to its foreign service is not finished.
+    /// The provider's service has exited, and the member's return to its foreign service is not finished.
     RevertingToForeignService,
 }
 
-/// The next step of an adoption. Only the hand-over is a disturbance, and as much of one as a restart.
+/// The next step of an adoption. Only the handover disturbs the cluster, and no more than a restart does.
 pub(super) fn next_adoption_step(adoption: AdoptionStage, memory: &RunMemory, desired: &DesiredMember) -> Step {
     match adoption {
         AdoptionStage::ForeignServiceRunning => {

@@ -1,5 +1,5 @@
-//! Whether data is a member's own, if the file with the cluster's token does not say: a new machine got the old data volume, or a power cut
-//! emptied the file. The IDs in the write-ahead log decide then.
+//! Decides whether data belongs to a member, if the file with the cluster's token can't show that: a new machine got
+//! the old data volume, or a power failure emptied the file. The IDs in the write-ahead log decide then.
 
 use super::{
     DataDirState, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
@@ -14,21 +14,23 @@ pub struct ClusterAndMemberId {
     pub member_id: u64,
 }
 
-/// What other machines say about the member whose data a server has.
+/// What other machines report about the member whose data is on a server without a cluster token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OwnershipEvidence {
     /// The ID of the cluster, if it has a quorum.
     pub cluster_id: Option<u64>,
-    /// Other members are connected to this one, or its previous machine still runs it.
+    /// Whether other members are connected to this member, or its previous machine still runs it.
     pub member_runs_elsewhere: bool,
 }
 
-/// Whether the text of a file is what a write that was cut off leaves of `token`. `has_line_end`: a whole file has one.
+/// Whether the text of a token file is what an interrupted write leaves of `token`. `has_line_end`: the file ends with
+/// a newline, as a complete one does.
 pub fn is_damaged_token(text: &str, has_line_end: bool, token: &str) -> bool {
     text.is_empty() || (!has_line_end && text != token && token.starts_with(text))
 }
 
-/// The step that comes before the server counts as this member's. `None` if it has the token, or needs none yet.
+/// The step that is needed before a server without a cluster token counts as this member's. `None` if it has the token,
+/// or needs none yet.
 pub(super) fn step_for_missing_token(
     observed: &ObservedMember,
     memory: &RunMemory,
@@ -59,7 +61,9 @@ pub(super) fn step_for_missing_token(
             Step::Refuse(MemberRefusal::ForeignData)
         }
         _ if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::CopiedData),
-        ObservedCluster::HasLeader(lives) if lives.own_status == MemberListStatus::NotListed => Step::MoveDataAside,
+        ObservedCluster::HasLeader(live_cluster) if live_cluster.own_status == MemberListStatus::NotListed => {
+            Step::MoveDataAside
+        }
         ObservedCluster::NoQuorum if !expected => Step::Refuse(MemberRefusal::UnrecognizedData),
         // Two processes would have one ID, and vote twice.
         _ if inquiry.member_runs_elsewhere && !runs => Step::Refuse(MemberRefusal::RunsOnOtherMachine),
@@ -67,18 +71,21 @@ pub(super) fn step_for_missing_token(
     })
 }
 
-/// The leader has found that the data lacks entries which the member had acknowledged. It may have forgotten votes too, so its ID has to go.
+/// The next step for a member whose data lacks entries that it had acknowledged, as the leader has found. The member
+/// may have forgotten votes too, so its ID has to be removed.
 pub(super) fn step_for_stale_data(memory: &RunMemory) -> Step {
     match memory.cluster {
         None => Step::ObserveCluster,
         Some(ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
-        Some(ObservedCluster::HasLeader(lives)) if lives.own_status == MemberListStatus::NotListed => {
+        Some(ObservedCluster::HasLeader(live_cluster)) if live_cluster.own_status == MemberListStatus::NotListed => {
             Step::MoveDataAside
         }
-        Some(ObservedCluster::HasLeader(lives)) if lives.healthy_other_voters < quorum(lives.other_voters) => {
+        Some(ObservedCluster::HasLeader(live_cluster))
+            if live_cluster.healthy_other_voters < quorum(live_cluster.other_voters) =>
+        {
             Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
-                other_voters: lives.other_voters,
-                healthy: lives.healthy_other_voters,
+                other_voters: live_cluster.other_voters,
+                healthy: live_cluster.healthy_other_voters,
             })
         }
         Some(ObservedCluster::HasLeader(_)) => Step::RemoveOldMember,

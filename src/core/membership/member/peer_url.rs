@@ -1,23 +1,23 @@
-//! A member whose port for peers changes has two peer URLs in the member list for a while. The others dial whichever answers
-//! (`urlPicker` in etcd's `rafthttp`), so they reach it before its restart and after.
+//! Changes a member's peer port. The member has two peer URLs in the member list for a while. The others dial whichever
+//! responds (`urlPicker` in etcd's `rafthttp`), so they reach it before and after its restart.
 
 use super::{ClusterWithLeader, MemberRefusal, ObservedCluster, Operation, RunMemory, Step};
 
-/// Which peer URLs the member list has of a member.
+/// How a member's peer URLs in the member list compare with its desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListedPeerUrls {
-    /// The wanted one alone, or the member is not listed.
+    /// The list has only the desired peer URL, or the member is not listed.
     OnlyDesired,
-    /// The wanted one and others.
+    /// The list has the desired peer URL and at least one other.
     DesiredAndOld,
-    /// Others only.
+    /// The list has only other peer URLs than the desired one.
     OnlyOld,
 }
 
 impl ListedPeerUrls {
     /// Compares the listed peer URLs with the desired one.
-    pub fn compare(listed: &[String], wanted: &str) -> Self {
-        match listed.iter().any(|url| url == wanted) {
+    pub fn compare(listed: &[String], desired: &str) -> Self {
+        match listed.iter().any(|url| url == desired) {
             true if listed.len() == 1 => Self::OnlyDesired,
             true => Self::DesiredAndOld,
             false => Self::OnlyOld,
@@ -25,10 +25,11 @@ impl ListedPeerUrls {
     }
 }
 
-/// The step before the restart that moves the member to its desired peer URL. The cluster must have been observed first.
+/// The step before the restart that moves the member to its desired peer URL. The cluster must have been observed
+/// first.
 pub(super) fn url_step_before_restart(memory: &RunMemory) -> Option<Step> {
     match memory.cluster {
-        Some(ObservedCluster::HasLeader(lives)) if lives.listed_peer_urls == ListedPeerUrls::OnlyOld => {
+        Some(ObservedCluster::HasLeader(live_cluster)) if live_cluster.listed_peer_urls == ListedPeerUrls::OnlyOld => {
             Some(Step::Perform(Operation::AddPeerUrl))
         }
         _ => None,

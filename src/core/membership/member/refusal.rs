@@ -15,65 +15,69 @@ pub enum MemberRefusal {
     K3s(K3sChangeRefusal),
     /// The data directory holds files that are not this member's.
     ForeignData,
-    /// It runs, and would not start again.
+    /// The member runs, but its write-ahead log was deleted, so it could not start again.
     WalDeleted,
-    /// Nothing is mounted at this mount point, which is for its data.
+    /// Nothing is mounted at this mount point, which is for the member's data.
     #[strum(serialize = "disk-not-mounted")]
     DataDiskUnmounted(String),
-    /// A disk is mounted at this place inside data that would be renamed.
+    /// A disk is mounted at this path, inside data that would have to be renamed.
     #[strum(serialize = "disk-in-data")]
     MountPointInsideData(String),
-    /// There is data without a token. Its IDs are not the expected ones, and no quorum can say whose they are.
+    /// The server has data but no cluster token. The IDs in the data are not the expected ones, and no quorum can
+    /// confirm whose they are.
     #[strum(serialize = "data-unrecognised")]
     UnrecognizedData,
     /// The server has the member's data, and another machine runs the member.
     #[strum(serialize = "runs-elsewhere")]
     RunsOnOtherMachine,
-    /// There is a member's data whose IDs can't be read, and the file with its cluster's token is gone or damaged.
+    /// The server has member data whose IDs can't be read, and the file with the cluster's token is missing or damaged.
     #[strum(serialize = "token-missing")]
     TokenAndIdsUnreadable,
-    /// Its data is in another directory. With an empty one, or older data, it would not go on from that.
+    /// The member's data is in this directory, and not in the desired one. There it would start with no data, or with
+    /// older data.
     #[strum(serialize = "data-elsewhere")]
     DataInOtherDirectory(String),
     /// The server belongs to a cluster of this name with another token.
     OtherCluster(String),
-    /// Another process has the port.
+    /// One of the member's ports is in use by the named process.
     #[strum(serialize = "port-taken")]
     PortInUse(u16, String),
-    /// It has no permit and no data, and there is no cluster that it could join.
+    /// The member has no permit and no data, and there is no cluster that it could join.
     #[strum(serialize = "no-cluster")]
     NoClusterToJoin,
-    /// The same, and no other server has data either.
+    /// The member has no permit and no data, and no other server of the cluster has data either.
     #[strum(serialize = "cluster-lost")]
     AllDataLost,
-    /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
+    /// The member's data is lost, and too few of the other voters are healthy to remove its old entry from the member
+    /// list.
     #[strum(serialize = "replacement-unsafe")]
     NoQuorumToRemoveOldMember {
         other_voters: usize,
         healthy: usize,
     },
-    /// Too few of the voters are healthy for another member.
+    /// Too few voters are healthy for etcd to accept another member.
     #[strum(serialize = "join-unsafe")]
     TooFewHealthyToAddMember {
         voters: usize,
         healthy: usize,
     },
-    /// It is to join, and no other member is listed at the peer URL of its server.
+    /// The member is to join, but no other member is listed at a peer URL that names its server.
     #[strum(serialize = "join-unreachable")]
     NoPeerToJoinThrough,
     UnstartedVoter(u64),
-    /// It is to join, and the members of these servers don't listen yet where it dials them.
+    /// The member is to join, but the members of these servers don't listen yet at the addresses that it dials.
     #[strum(serialize = "join-before-restart")]
     PeersMustRestartFirst(Vec<String>),
     /// A restart would leave too few healthy members.
     #[strum(serialize = "restart-unsafe")]
     RestartWouldLoseQuorum {
-        /// All voters, this one included.
+        /// The number of all voters, this one included.
         voters: usize,
-        /// How many of the others are healthy.
+        /// How many of the other voters are healthy.
         healthy: usize,
     },
-    /// A restart would interrupt the quorum of a cluster that is to have enough voters.
+    /// A restart would interrupt the quorum of a cluster that has one or two voters, and is planned to have more. Those
+    /// have to join first.
     #[strum(serialize = "restart-before-join")]
     OthersMustJoinFirst {
         voters: usize,
@@ -89,47 +93,49 @@ pub enum MemberRefusal {
     /// The cluster had a quorum when this run began, and has none since the members dial each other at new addresses.
     #[strum(serialize = "new-addresses-lost-quorum")]
     QuorumLostAtNewAddresses,
-    /// No member reports a leader, and this run has started this one as it was.
+    /// No member reports a leader, so this run started the member with its previous settings and did not apply the
+    /// change.
     #[strum(serialize = "started-unchanged")]
     StartedWithOldSettings,
-    /// An authority that it trusts has ended, and it gets more than another one.
+    /// The CA that the member trusts has expired, and the apply that rotates it also changes `version` or `peer_port`.
     #[strum(serialize = "authority-expired")]
     CaExpired,
-    /// It runs at its wanted peer URL, the list has others too, and no member answers as one of a cluster with a leader.
+    /// The member runs at its desired peer URL, but the member list still has another one, and no responding member
+    /// reports a leader.
     #[strum(serialize = "peer-url-change-unfinished")]
     OldPeerUrlStillListed,
-    /// It runs, and the member list does not have it.
+    /// The member runs, but is not in the member list.
     #[strum(serialize = "not-listed")]
     RunningButNotListed,
-    /// Its data is another server's member's, or another server runs as this one.
+    /// The server has the data of another server's member, or another server runs as this member.
     #[strum(serialize = "data-copied")]
     CopiedData,
     /// The cluster can't begin its downgrade, or its members have not converted their data yet.
     DowngradeNotReady,
-    /// Its data has the format of a minor version that the wanted one can't go on from.
+    /// The member's data has the format of a minor version that the desired version can't start from.
     #[strum(serialize = "version-incompatible")]
     DataVersionIncompatible {
-        /// The minor version that is wanted.
+        /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
-        /// The minor version that it ran last.
+        /// The minor version of etcd that the member ran last.
         last_minor: u64,
     },
-    /// It is to be adopted from a service that does not run it.
+    /// The member is to be adopted, but the foreign service that should run it is stopped.
     ForeignServiceStopped,
-    /// The service from which the members are adopted runs one here too, which was not imported.
+    /// The service from which the members are adopted also runs a member on this server, which was not imported.
     NotImported,
-    /// It would be too far from the minor version of another member.
+    /// The desired minor version is more than one away from that of another member.
     #[strum(serialize = "version-skew")]
     VersionSkew {
-        /// The minor version that is wanted.
+        /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
         /// The minor version of another member.
         other_minor: u64,
     },
-    /// It is to join with a minor version that none of the others runs.
+    /// The member is to join with a minor version that none of the others runs.
     #[strum(serialize = "join-version-mismatch")]
     JoinVersionMismatch {
-        /// The minor version that is wanted.
+        /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
         /// The minor version of another member.
         other_minor: u64,
@@ -137,8 +143,8 @@ pub enum MemberRefusal {
 }
 
 impl MemberRefusal {
-    /// Whether it may well pass by itself: a member that restarts is healthy again soon, and others of the same run may be on
-    /// their way.
+    /// Whether the refusal may resolve by itself, so that a retry makes sense: a member that restarts is soon healthy
+    /// again, and other members of the same run may be starting.
     pub fn is_transient(&self) -> bool {
         matches!(
             self,

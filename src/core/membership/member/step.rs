@@ -1,87 +1,91 @@
-//! The steps that bring a member up.
+//! The steps that reconcile a member.
 
 use super::MemberRefusal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
-    /// With the permit, as a founder.
+    /// Start as an initial member, with the bootstrap permit.
     Bootstrap,
-    /// With the joining permit, as a member that was added.
+    /// Start with a join permit, as a member that was added to the member list.
     Join,
-    /// With the data that it has.
+    /// Start the stopped member with its existing data.
     ResumeWithData,
-    /// With the data and the files that it has. The change must wait: the desired version can't read its log, or the others don't know its desired
-    /// peer URL.
+    /// Start with the existing data and files. The change must wait: the desired version can't read the member's log,
+    /// or the others don't know its desired peer URL.
     WithOldFiles,
     /// Restart the running member with its data, because the change needs that.
     Restart,
-    /// Restart it unchanged, to write a raft snapshot. The desired version can't read the older log entries.
+    /// Restart the member unchanged, to make it write a raft snapshot. The desired version can't read the older log
+    /// entries.
     RestartForRaftSnapshot,
-    /// Not at all: it runs, and what changes needs no restart.
+    /// Don't start or restart the member: it runs, and the change needs no restart.
     KeepRunning,
 }
 
-/// The next step. `O` has the operations that only one kind of cluster knows.
+/// The next step in reconciling a member. `O` has the operations that are specific to etcd or to k3s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<O = Operation> {
-    /// An operation of this kind of cluster.
+    /// Perform an operation that is specific to etcd or to k3s.
     Perform(O),
-    /// Bring files into place and start etcd so.
+    /// Install the files, and start etcd in this mode.
     InstallAndStart(StartMode),
-    /// See whether the cluster lives, and this member's entry in its member list.
+    /// Observe whether the cluster has a leader, and this member's entry in the member list.
     ObserveCluster,
-    /// Give up the turn until the other members of this process were restarted: the leader is the last.
+    /// Give up the cluster's turn until the other members of this process have restarted, so that the leader restarts
+    /// last.
     LetOthersRestartFirst,
     MoveLeader,
-    /// Keep aside the data of a member that was taken out of the cluster: it can't come back with it.
+    /// Move aside the data of a member that was removed from the cluster, since it can't rejoin with that data.
     MoveDataAside,
-    /// Take the member that lost its data out of the member list.
+    /// Remove the member that lost its data from the member list.
     RemoveOldMember,
-    /// Make a voter of another server's learner, which an earlier run left as it is.
+    /// Promote another server's learner, which an earlier run left behind, to a voter.
     PromoteOtherLearner,
-    /// Take another one out of the member list that never voted: a founder that was given up, or else another server's learner, which can
-    /// join again.
+    /// Remove another member that never voted from the member list: an abandoned initial member, or else another
+    /// server's learner, which can join again.
     RemoveLeftoverMember,
-    /// Make a voter of it, when it has caught up.
+    /// Promote this member from learner to voter, once it has caught up.
     PromoteToVoter,
-    /// Wait until the member answers: enough founders run.
+    /// Wait until the member responds, which it can because enough initial members run.
     AwaitHealth,
-    /// The process runs, and no quorum can be expected before others are created too.
+    /// Return without waiting: the process runs, and no quorum can be expected until other members are created too.
     LeaveRunning,
-    /// Everybody runs: verify every directed pair.
+    /// All members run: verify that every directed pair is connected.
     VerifyPeerConnections,
-    /// It answers; another call verifies when the last one has started.
+    /// The member responds, and nothing is left to do. The call that starts the last member verifies the connections.
     Done,
     Refuse(MemberRefusal),
 }
 
-/// The operations that only etcd as a service of its own knows.
+/// The operations that exist only for standalone etcd, and not for k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Bring new certificates into place in place of those that have ended, and change nothing else.
+    /// Replace the expired certificates with new ones, and change nothing else.
     RenewCertificates,
-    /// Stop it, and start it with its data. Its certificate authority has ended, so members can't connect to each other.
+    /// Stop the member, so that it is then started with its data. Its CA has expired, so members can't connect to each
+    /// other.
     StopForExpiredCa,
-    /// Add it to the member list, as a learner.
+    /// Add the member to the member list as a learner.
     AddLearner,
-    /// Adopt it from its foreign service: stop it there, and start it with its data under its own.
+    /// Stop the member in its foreign service, and start it with its data under the provider's service.
     AdoptFromForeignService,
-    /// Return it to its foreign service, with its present data.
+    /// Return the member to its foreign service, with its current data.
     RevertAdoption,
-    /// Make its name its peer URL in the member list.
+    /// Change an adopted member's peer URL in the member list to the one with its stable name.
     SetStablePeerUrl,
-    /// Add the wanted peer URL to what the member list has of it: the others reach it before its restart and after.
+    /// Add the desired peer URL to the member's entry in the member list, so that the others reach it before and after
+    /// its restart.
     AddPeerUrl,
-    /// Take its previous peer URLs out of the member list, once the others reach it at the wanted one.
+    /// Remove the member's previous peer URLs from the member list, once the others reach it at the desired one.
     RemoveOldPeerUrls,
     /// Dial the peers that moved at their new addresses.
     RedialMovedPeers,
     CountStartedInitialMembers,
-    /// Have etcd validate and begin the downgrade of the cluster to the wanted version.
+    /// Have etcd validate and begin the downgrade of the cluster to the desired version.
     BeginDowngrade,
-    /// End a downgrade that would keep the cluster below the wanted version.
+    /// End a downgrade that would keep the cluster below the desired version.
     CancelDowngrade,
-    /// Look at the cluster, and ask whether the member whose data the server has runs on another machine.
+    /// Observe the cluster, and query whether the member whose data is on this server runs on another machine.
     QueryDataOwnership,
     /// Write the cluster's token, and give the data to the member's user. The server has no data, or the member's own.
     WriteClusterToken,

@@ -128,7 +128,7 @@ fn desired_initial_member() -> DesiredMember {
 
 #[test]
 fn a_wiped_member_is_removed_before_it_joins_again() {
-    let lives = |own_status| {
+    let live_cluster = |own_status| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
             own_status,
             other_voters: 2,
@@ -160,17 +160,17 @@ fn a_wiped_member_is_removed_before_it_joins_again() {
         looked(Some(ObservedCluster::NoQuorum)),
         Step::Refuse(MemberRefusal::NoClusterToJoin)
     );
-    assert_eq!(looked(lives(MemberListStatus::Voter)), Step::RemoveOldMember);
+    assert_eq!(looked(live_cluster(MemberListStatus::Voter)), Step::RemoveOldMember);
     assert_eq!(
-        looked(lives(MemberListStatus::NotListed)),
+        looked(live_cluster(MemberListStatus::NotListed)),
         Step::Perform(Operation::AddLearner)
     );
     assert_eq!(
-        looked(lives(MemberListStatus::Unstarted)),
+        looked(live_cluster(MemberListStatus::Unstarted)),
         Step::InstallAndStart(StartMode::Join)
     );
     // An earlier run has added it with another port, and was cut off.
-    let Some(ObservedCluster::HasLeader(listed)) = lives(MemberListStatus::Unstarted) else {
+    let Some(ObservedCluster::HasLeader(listed)) = live_cluster(MemberListStatus::Unstarted) else {
         panic!()
     };
     let elsewhere = ObservedCluster::HasLeader(ClusterWithLeader {
@@ -249,7 +249,7 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
         cluster,
         ..with_bootstrap_permit()
     };
-    let lives = |other_voters, healthy_other_voters, this_member_leads| {
+    let live_cluster = |other_voters, healthy_other_voters, this_member_leads| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
             own_status: MemberListStatus::Voter,
             other_voters,
@@ -266,13 +266,13 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
     let step = |observed: &MemberFixture| next_step(observed, &desired_initial_member());
     assert_eq!(step(&runs(None)), Step::ObserveCluster);
     assert_eq!(
-        step(&runs(lives(4, 3, false))),
+        step(&runs(live_cluster(4, 3, false))),
         Step::InstallAndStart(StartMode::Restart)
     );
     let weak = MemberRefusal::RestartWouldLoseQuorum { voters: 5, healthy: 2 };
     assert!(weak.is_transient());
-    assert_eq!(step(&runs(lives(4, 2, false))), Step::Refuse(weak));
-    let leader = runs(lives(4, 4, true));
+    assert_eq!(step(&runs(live_cluster(4, 2, false))), Step::Refuse(weak));
+    let leader = runs(live_cluster(4, 4, true));
     let polite = MemberFixture {
         others_await_restart: true,
         ..leader.clone()
@@ -291,14 +291,14 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
     assert_eq!(step(&old), Step::InstallAndStart(StartMode::RestartForRaftSnapshot));
     // Alone or two: there is no other way than a pause.
     assert_eq!(
-        step(&runs(lives(0, 0, true))),
+        step(&runs(live_cluster(0, 0, true))),
         Step::InstallAndStart(StartMode::Restart)
     );
     assert_eq!(
-        step(&runs(lives(1, 1, false))),
+        step(&runs(live_cluster(1, 1, false))),
         Step::InstallAndStart(StartMode::Restart)
     );
-    assert!(matches!(step(&runs(lives(1, 0, false))), Step::Refuse(_)));
+    assert!(matches!(step(&runs(live_cluster(1, 0, false))), Step::Refuse(_)));
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
         Step::InstallAndStart(StartMode::WithOldFiles)
     );
     assert!(may_start_without_turn(&stopped, &desired, ObservedCluster::NoQuorum));
-    // The list has the wanted one too, if the files do.
+    // The list has the desired one too, if the files do.
     let tried = MemberFixture {
         files_have_old_peer_url: false,
         ..stopped.clone()
@@ -375,8 +375,8 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
     assert!(MemberRefusal::StartedWithOldSettings.is_transient());
 }
 
-/// Seen with network B cut off while drift was mended: the member whose start would have made the quorum waited for the turn of one that was
-/// restarted, and that one for the quorum.
+/// This deadlock occurred with one network cut off during the repair of drift: the member whose start would have
+/// completed the quorum waited for the turn, while the member with the turn waited for the quorum.
 #[test]
 fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
     let observed = |service, restart_needed| MemberFixture {
@@ -386,7 +386,7 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
         restart_needed,
         ..with_bootstrap_permit()
     };
-    let lives = |own_status| {
+    let live_cluster = |own_status| {
         ObservedCluster::HasLeader(ClusterWithLeader {
             own_status,
             other_voters: 4,
@@ -403,27 +403,27 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
     let goes_on =
         |observed: &MemberFixture, cluster| may_start_without_turn(observed, &desired_initial_member(), cluster);
     let stopped = observed(MemberServiceState::Stopped, false);
-    assert!(goes_on(&stopped, lives(MemberListStatus::Voter)));
+    assert!(goes_on(&stopped, live_cluster(MemberListStatus::Voter)));
     assert!(goes_on(
         &observed(MemberServiceState::Failed, true),
         ObservedCluster::NoQuorum
     ));
-    // Data is set aside, and members are restarted and added, in a turn.
-    assert!(!goes_on(&stopped, lives(MemberListStatus::NotListed)));
+    // Data is moved aside, and members are restarted and added, in a turn.
+    assert!(!goes_on(&stopped, live_cluster(MemberListStatus::NotListed)));
     assert!(!goes_on(
         &observed(MemberServiceState::Running, true),
-        lives(MemberListStatus::Voter)
+        live_cluster(MemberListStatus::Voter)
     ));
     let wiped = MemberFixture {
         data: DataDirState::Empty,
         ..stopped
     };
-    assert!(!goes_on(&wiped, lives(MemberListStatus::Unstarted)));
+    assert!(!goes_on(&wiped, live_cluster(MemberListStatus::Unstarted)));
 }
 
 #[test]
 fn members_stay_within_one_minor_version() {
-    let lives = |own_status, minors| {
+    let live_cluster = |own_status, minors| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
             own_status,
             other_voters: 2,
@@ -439,7 +439,7 @@ fn members_stay_within_one_minor_version() {
     };
     let joins = |minors| MemberFixture {
         bootstrap_permit_token: None,
-        cluster: lives(MemberListStatus::NotListed, minors),
+        cluster: live_cluster(MemberListStatus::NotListed, minors),
         ..with_bootstrap_permit()
     };
     let apart = |other_minor| {
@@ -468,7 +468,7 @@ fn members_stay_within_one_minor_version() {
         ..joins((4, 5))
     };
     let runs = MemberFixture {
-        cluster: lives(MemberListStatus::Voter, (4, 5)),
+        cluster: live_cluster(MemberListStatus::Voter, (4, 5)),
         ..runs
     };
     let skew = Step::Refuse(MemberRefusal::VersionSkew {
@@ -489,7 +489,7 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
         cluster,
         ..with_bootstrap_permit()
     };
-    let lives = |own_status, healthy_other_voters, this_member_leads| {
+    let live_cluster = |own_status, healthy_other_voters, this_member_leads| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
             own_status,
             other_voters: 2,
@@ -507,22 +507,22 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
     let runs = |cluster| step(&at(AdoptionStage::ForeignServiceRunning, cluster));
     assert_eq!(runs(None), Step::ObserveCluster);
     assert_eq!(
-        runs(lives(MemberListStatus::Voter, 2, false)),
+        runs(live_cluster(MemberListStatus::Voter, 2, false)),
         Step::Perform(Operation::AdoptFromForeignService)
     );
-    assert_eq!(runs(lives(MemberListStatus::Voter, 2, true)), Step::MoveLeader);
+    assert_eq!(runs(live_cluster(MemberListStatus::Voter, 2, true)), Step::MoveLeader);
     assert!(matches!(
-        runs(lives(MemberListStatus::Voter, 1, false)),
+        runs(live_cluster(MemberListStatus::Voter, 1, false)),
         Step::Refuse(_)
     ));
     assert_eq!(
-        runs(lives(MemberListStatus::NotListed, 2, false)),
+        runs(live_cluster(MemberListStatus::NotListed, 2, false)),
         Step::Refuse(MemberRefusal::RunningButNotListed)
     );
-    // Its data is neither set aside nor its member removed, whatever the cluster says.
+    // Its data is neither moved aside nor its member removed, whatever the cluster says.
     let stopped = at(
         AdoptionStage::ForeignServiceStopped,
-        lives(MemberListStatus::NotListed, 2, false),
+        live_cluster(MemberListStatus::NotListed, 2, false),
     );
     assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::ForeignServiceStopped));
     assert_eq!(
@@ -531,11 +531,11 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
     );
     let started = at(AdoptionStage::UpdatingPeerUrl, None);
     assert_eq!(step(&started), Step::AwaitHealth);
-    let answers = MemberFixture {
+    let output = MemberFixture {
         reported_role: Some(ReportedRole::Voter),
         ..started
     };
-    assert_eq!(step(&answers), Step::Perform(Operation::SetStablePeerUrl));
+    assert_eq!(step(&output), Step::Perform(Operation::SetStablePeerUrl));
 }
 
 #[test]

@@ -1,59 +1,64 @@
-//! Whether a member can go back one minor version.
+//! Decides whether a member can go back one minor version of etcd.
 //!
-//! The version that a member ran says nothing about its data. etcd keeps the cluster's version, and with it the format of every member's data,
-//! at that of the oldest member. It raises both only when all members run the newer version. From then on only etcd's own downgrade lowers them.
+//! The version that a member ran says nothing about its data. etcd keeps the cluster's version, and with it the format
+//! of every member's data, at that of the oldest member. It raises both only when all members run the newer version.
+//! From then on only etcd's own downgrade lowers them.
 
-/// What a member says about versions. All are minor versions: 5 for etcd 3.5.
+/// The versions that one member reports. All are minor versions: 5 for etcd 3.5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberVersionReport {
-    /// Whether it is the member that is to change.
+    /// Whether the report is from the member whose version is to change.
     pub is_changing_member: bool,
     pub running_minor: u64,
-    /// The format of its data. etcd tells it from 3.6 on.
+    /// The minor version of the member's storage format. etcd reports it from 3.6 on.
     pub storage_minor: Option<u64>,
-    /// The target of a downgrade that has begun. etcd tells it from 3.6 on.
+    /// The target minor version of a downgrade that has begun. etcd reports it from 3.6 on.
     pub downgrade_target: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterVersions {
     pub reports: Vec<MemberVersionReport>,
-    /// How many servers have no member that answers.
+    /// How many servers have no responding member.
     pub unresponsive_count: usize,
-    /// Whether the database of a member that does not answer shows that the cluster once had the newer version.
+    /// Whether the database of a member that does not respond shows that the cluster once had the newer version.
     pub stopped_member_has_newer_data: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DowngradePath {
-    /// The older version starts on its data.
+    /// The older version can start on the member's data.
     ReadyForOlderVersion,
     /// The cluster has to begin a downgrade.
     NeedsClusterDowngrade,
-    /// The members are still converting their data, or one does not answer that has to.
+    /// The members are still converting their data, or one that has to convert it does not respond.
     WaitForDataConversion,
-    /// It has to run its present version, to convert its data.
+    /// The stopped member has to run its current version first, to convert its data.
     StartCurrentVersionFirst,
     NotPossible,
 }
 
-/// etcd can downgrade a cluster from this minor version on.
+/// The first minor version from which etcd can downgrade a cluster: 6 for etcd 3.6.
 const MIN_DOWNGRADABLE_MINOR: u64 = 6;
 
 impl ClusterVersions {
-    /// The way of the own member from the next minor version back to `target`. `allowed`: the user asks for a downgrade.
+    /// What the changing member needs in order to go back one minor version, to `target`. `allowed`: the user allows a
+    /// downgrade of the cluster.
     pub fn downgrade_path(&self, target: u64, allowed: bool) -> DowngradePath {
         let may_downgrade = allowed && target + 1 >= MIN_DOWNGRADABLE_MINOR;
-        let storages = || self.reports.iter().filter_map(|says| says.storage_minor);
+        let storages = || self.reports.iter().filter_map(|report| report.storage_minor);
         let converted = storages().all(|storage| storage <= target);
-        let downgrading = self.reports.iter().any(|says| says.downgrade_target == Some(target));
+        let downgrading = self
+            .reports
+            .iter()
+            .any(|report| report.downgrade_target == Some(target));
         // A member that runs the older version keeps the cluster's version down, and so does one that is not reached.
         let held = self
             .reports
             .iter()
-            .any(|says| !says.is_changing_member && says.running_minor <= target)
+            .any(|report| !report.is_changing_member && report.running_minor <= target)
             || (self.unresponsive_count > 0 && storages().any(|storage| storage <= target));
-        if !self.reports.iter().any(|says| says.is_changing_member) {
+        if !self.reports.iter().any(|report| report.is_changing_member) {
             return match downgrading {
                 true => DowngradePath::StartCurrentVersionFirst,
                 false if held || (converted && !self.stopped_member_has_newer_data) => {
@@ -74,26 +79,29 @@ impl ClusterVersions {
         }
     }
 
-    /// Whether a downgrade has begun that would keep the cluster below this minor version for good.
+    /// Whether a downgrade has begun that would permanently keep the cluster below this minor version.
     pub fn has_downgrade_below(&self, minor: u64) -> bool {
         self.reports
             .iter()
-            .any(|says| says.downgrade_target.is_some_and(|target| target < minor))
+            .any(|report| report.downgrade_target.is_some_and(|target| target < minor))
     }
 }
 
-/// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an upgrade.
+/// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an
+/// upgrade.
 pub fn can_join_without_restart(minor: u64, staying: &[MemberVersionReport]) -> bool {
-    staying.iter().any(|says| says.running_minor == minor) && staying.iter().all(|says| says.downgrade_target.is_none())
+    staying.iter().any(|report| report.running_minor == minor)
+        && staying.iter().all(|report| report.downgrade_target.is_none())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Each member as `runs/storage`, with `!` during a downgrade to 5, or `-` if it does not answer. The own one is the first.
+    /// Parses members that are written as `running/storage`, with `!` during a downgrade to 5, or as `-` if not
+    /// responding. The first one is the changing member.
     fn versions_from_spec(members: &str) -> ClusterVersions {
-        let says = |(at, member): (usize, &str)| {
+        let report = |(at, member): (usize, &str)| {
             let (runs, storage) = member.trim_end_matches('!').split_once('/')?;
             Some(MemberVersionReport {
                 is_changing_member: at == 0,
@@ -103,7 +111,7 @@ mod tests {
             })
         };
         ClusterVersions {
-            reports: members.split(' ').enumerate().filter_map(says).collect(),
+            reports: members.split(' ').enumerate().filter_map(report).collect(),
             unresponsive_count: members.matches('-').count(),
             stopped_member_has_newer_data: false,
         }
@@ -114,7 +122,7 @@ mod tests {
         use DowngradePath::{
             NeedsClusterDowngrade, NotPossible, ReadyForOlderVersion, StartCurrentVersionFirst, WaitForDataConversion,
         };
-        for (members, unasked, asked) in [
+        for (members, unasked, requested) in [
             ("6/5 5/ 5/", ReadyForOlderVersion, ReadyForOlderVersion),
             ("6/5 6/5 5/", ReadyForOlderVersion, ReadyForOlderVersion),
             ("6/5 6/5 -", ReadyForOlderVersion, ReadyForOlderVersion),
@@ -132,7 +140,7 @@ mod tests {
             ("- 6/5! 5/", StartCurrentVersionFirst, StartCurrentVersionFirst),
         ] {
             let ways = [false, true].map(|allowed| versions_from_spec(members).downgrade_path(5, allowed));
-            assert_eq!(ways, [unasked, asked], "{members}");
+            assert_eq!(ways, [unasked, requested], "{members}");
         }
         let alone = ClusterVersions {
             stopped_member_has_newer_data: true,

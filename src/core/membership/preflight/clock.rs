@@ -1,4 +1,4 @@
-//! The clocks of the servers agree.
+//! Checks that the clocks of the servers agree.
 
 use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
 
@@ -9,16 +9,17 @@ pub(super) const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::WholeCluster(check_clocks),
 };
 
-/// etcd itself warns from here on (`rafthttp/probing_status.go`).
+/// The clock difference above which the preflight warns. etcd warns at the same value (`rafthttp/probing_status.go`).
 const CLOCK_SKEW_WARNING_MS: i64 = 1000;
-/// Only an unsynchronized clock is so far off.
+/// The clock difference above which a new server is refused. Only an unsynchronized clock is so far off.
 const CLOCK_SKEW_ERROR_MS: i64 = 10_000;
-/// A machine that has no name among the servers.
+/// How messages refer to the machine that runs Terraform, which has no server name.
 const TERRAFORM_MACHINE_LABEL: &str = "the machine that runs Terraform";
 
-/// Each clock against the one in the middle, ours among them: so with two servers already it is plain which one is off.
-fn check_clocks(findings: &PreflightMeasurements, verdict: &mut PreflightReport) {
-    let servers = &findings.servers;
+/// Compares each clock with the median one. The clock of the machine that runs Terraform counts too, so that even with
+/// two servers it is clear which one is off.
+fn check_clocks(measurements: &PreflightMeasurements, report: &mut PreflightReport) {
+    let servers = &measurements.servers;
     let mut clocks: Vec<(&str, i64, i64)> = servers
         .iter()
         .filter_map(|(name, server)| {
@@ -43,16 +44,17 @@ fn check_clocks(findings: &PreflightMeasurements, verdict: &mut PreflightReport)
             .saturating_abs()
             .saturating_sub(uncertain)
             .saturating_sub(middle_uncertain);
-        // Ours only has to do with when certificates begin, and these begin an hour before; one of a member that runs is old news.
+        // The local clock only affects when certificates become valid, and those are backdated by an hour. The clock of
+        // a running member is no new problem.
         if least > CLOCK_SKEW_ERROR_MS && servers.get(name).is_some_and(|server| server.is_new) {
-            verdict.add_issue(Finding::SevereSkew(name, off));
+            report.add_issue(Finding::SevereSkew(name, off));
         } else if least > CLOCK_SKEW_WARNING_MS {
-            verdict.add_issue(Finding::MinorSkew(name, off));
+            report.add_issue(Finding::MinorSkew(name, off));
         }
     }
 }
 
-/// A machine, and its clock minus the others' in ms.
+/// A clock that is off. Each variant has the machine, and its clock minus the median one in ms.
 enum Finding<'a> {
     SevereSkew(&'a str, i64),
     MinorSkew(&'a str, i64),
@@ -79,7 +81,8 @@ impl From<Finding<'_>> for PreflightIssue {
     }
 }
 
-/// How far a clock is from another one, such as `20.0 s behind` or `90 days ahead of`. `ms` is its time minus the other's.
+/// How far a clock is from another one, such as `20.0 s behind` or `90 days ahead of`. `ms` is its time minus the
+/// other's.
 pub fn describe_clock_difference(ms: i64) -> String {
     const HOUR_MS: u64 = 3_600_000;
     let direction = if ms < 0 { "behind" } else { "ahead of" };

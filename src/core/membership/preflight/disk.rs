@@ -1,4 +1,4 @@
-//! The disk of the data is fast enough, and has enough space.
+//! Checks that the disk of the data directory is fast enough, and has enough free space.
 
 use super::{
     Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Probe, ProbeOutput, ServerMeasurements, Severity,
@@ -16,64 +16,66 @@ pub(super) const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::EachServer(check_disk),
 };
 
-/// etcd's own measure for a disk that is quick enough (its FAQ): nearly all of its synchronous writes take less. Of a few dozen, some may be
-/// late for other reasons, so it takes one of four to be warned of.
+/// The duration of a synchronous write above which the preflight warns. By etcd's FAQ, nearly all writes to a suitable
+/// disk take less. Of a few dozen writes some may be late for other reasons, so the warning needs one in four to be
+/// slower.
 const FSYNC_WARNING_MS: f64 = 10.0;
-/// A disk on which every second write takes longer than a heartbeat loses the leadership again and again.
+/// The median duration of a synchronous write above which a disk is refused. A member whose every second write takes
+/// longer than a heartbeat loses the leadership again and again.
 pub const FSYNC_ERROR_MS: f64 = 100.0;
-/// etcd's default quota for its database (`quota-backend-bytes`).
+/// The free space below which the preflight warns: etcd's default quota for its database (`quota-backend-bytes`).
 const FREE_SPACE_WARNING_MIB: u64 = 2048;
-/// Two segments of the write-ahead log, which etcd allocates beforehand, and as much again.
+/// The free space below which a disk is refused: twice the two segments of the write-ahead log that etcd preallocates.
 const FREE_SPACE_ERROR_MIB: u64 = 256;
-/// The most synchronous writes that are looked at. The script makes some twenty.
+/// The maximum number of synchronous writes that are evaluated. The script makes about twenty.
 const MAX_FSYNC_SAMPLES: u16 = 1000;
 
 #[derive(Clone, Debug, Default)]
 pub struct DiskMeasurements {
-    /// The directory that was looked at.
+    /// The directory that was measured.
     pub directory: String,
     pub free_mib: Option<u64>,
     /// How long each synchronous write took, in ms.
     pub fsync_durations_ms: Vec<f64>,
 }
 
-/// The disk, if it was measured.
-fn parse(answers: &dyn ProbeOutput) -> Option<DiskMeasurements> {
-    let free = answers.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
-    let writes = answers.values("write").into_iter().filter_map(|line| {
+/// Parses the disk's measurements from the probe's output; `None` if the disk was not measured.
+fn parse(output: &dyn ProbeOutput) -> Option<DiskMeasurements> {
+    let free = output.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
+    let writes = output.values("write").into_iter().filter_map(|line| {
         let (seconds, count) = line.split_once(' ')?;
         let count = count
             .parse::<u16>()
             .ok()
             .filter(|count| (1..=MAX_FSYNC_SAMPLES).contains(count))?;
-        let each = answers.parse_seconds_as_ms(seconds)? / f64::from(count);
+        let each = output.parse_seconds_as_ms(seconds)? / f64::from(count);
         Some(std::iter::repeat_n(each, usize::from(count)))
     });
     Some(DiskMeasurements {
-        directory: answers.value("disk")?.to_owned(),
+        directory: output.value("disk")?.to_owned(),
         free_mib: free.map(|kib| kib / 1024),
         fsync_durations_ms: writes.flatten().take(usize::from(MAX_FSYNC_SAMPLES)).collect(),
     })
 }
 
-fn check_disk(name: &str, server: &ServerMeasurements, verdict: &mut PreflightReport) {
+fn check_disk(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
     let Some(disk) = &server.disk else { return };
     let (place, mut writes) = (&disk.directory, disk.fsync_durations_ms.clone());
     writes.sort_by(f64::total_cmp);
     if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > FSYNC_ERROR_MS) {
-        verdict.add_issue(Finding::TooSlow(name, place, *ms));
+        report.add_issue(Finding::TooSlow(name, place, *ms));
     } else if let Some(ms) = writes.get(writes.len() * 3 / 4).filter(|ms| **ms > FSYNC_WARNING_MS) {
-        verdict.add_issue(Finding::Slow(name, place, *ms));
+        report.add_issue(Finding::Slow(name, place, *ms));
     }
     let Some(mib) = disk.free_mib else { return };
     if mib < FREE_SPACE_ERROR_MIB {
-        verdict.add_issue(Finding::Full(name, place, mib));
+        report.add_issue(Finding::Full(name, place, mib));
     } else if mib < FREE_SPACE_WARNING_MIB {
-        verdict.add_issue(Finding::NearlyFull(name, place, mib));
+        report.add_issue(Finding::NearlyFull(name, place, mib));
     }
 }
 
-/// A server, its directory, and the ms of a write or the free MiB.
+/// A problem of a disk. Each variant has the server, its directory, and either the ms of a write or the free MiB.
 enum Finding<'a> {
     TooSlow(&'a str, &'a str, f64),
     Slow(&'a str, &'a str, f64),

@@ -8,26 +8,27 @@ use super::{DialOutcome, DialedPair, PreflightMeasurements, ProbeOutput};
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Firewall {
-    /// The default of Fedora and RHEL.
+    /// firewalld, the default firewall of Fedora and RHEL.
     Firewalld,
-    /// The default of Ubuntu.
+    /// ufw, the default firewall of Ubuntu.
     Ufw,
-    /// Plain rules, as in the images of Oracle Cloud.
+    /// Plain iptables rules, as in the images of Oracle Cloud.
     Iptables,
-    /// Family, table and name of a chain that drops by default.
+    /// nftables, with the family, table and name of a chain that drops by default.
     Nftables(String),
 }
 
 impl Firewall {
-    /// Finds a server's firewall, and changes nothing.
+    /// The script that detects a server's firewall. It changes nothing.
     pub const DETECT_SCRIPT: &str = include_str!("firewall.sh");
 
-    /// Reads the answers of [`Self::DETECT_SCRIPT`].
-    pub fn from_output(answers: &dyn ProbeOutput) -> Option<Self> {
-        Self::parse(answers.value("firewall")?)
+    /// The firewall that [`Self::DETECT_SCRIPT`] reported, if any.
+    pub fn from_output(output: &dyn ProbeOutput) -> Option<Self> {
+        Self::parse(output.value("firewall")?)
     }
 
-    /// A user may paste the chain's name into a root shell, so it has to be plain.
+    /// Parses a server's description of its firewall. A user may paste an nftables chain's name into a root shell, so
+    /// only plain names are accepted.
     fn parse(answer: &str) -> Option<Self> {
         let is_plain = |word: &&str| {
             word.starts_with(char::is_alphabetic)
@@ -47,7 +48,7 @@ impl Firewall {
         }
     }
 
-    /// Without a source, it opens the port for all.
+    /// The command that opens `port` for `source` in this firewall, or for all addresses if there is no source.
     fn open_port_command(&self, source: Option<IpAddr>, port: u16) -> String {
         let Some(source) = source else {
             return match self {
@@ -71,7 +72,7 @@ impl Firewall {
 }
 
 impl DialedPair {
-    /// The connection that a firewall may have stopped: from which server, to which server, and the port.
+    /// The connection that a firewall may have blocked, as the source server, the destination server and the port.
     pub fn possibly_blocked_flow(&self) -> Option<(&str, &str, u16)> {
         match &self.outcome {
             DialOutcome::PortClosed(_) if !self.uses_ssh_link && !self.has_no_common_ip_family() => {
@@ -87,7 +88,8 @@ impl DialedPair {
         }
     }
 
-    /// A single source is the private address of a server in another network. Its public address is unknown, or changes.
+    /// The source address to allow in a firewall rule; `None` unless at least two are expected. A single expected
+    /// source is the private address of a server in another network, whose public address is unknown or changes.
     pub(super) fn source_for_firewall_rule(&self) -> Option<IpAddr> {
         match self.expected_sources.as_slice() {
             [first, _, ..] => Some(*first),
@@ -95,22 +97,22 @@ impl DialedPair {
         }
     }
 
-    /// Whether no address of the server that dials has the family of the address that it dials.
+    /// Whether the dialing server has no address of the same family (IPv4 or IPv6) as the address that it dials.
     pub(super) fn has_no_common_ip_family(&self) -> bool {
-        let dialled = self
+        let dialed = self
             .address
             .parse::<SocketAddr>()
             .ok()
             .filter(|_| !self.uses_ssh_link && !self.expected_sources.is_empty());
-        dialled.is_some_and(|dialled| {
+        dialed.is_some_and(|dialed| {
             self.expected_sources
                 .iter()
-                .all(|own| own.is_ipv4() != dialled.is_ipv4())
+                .all(|own| own.is_ipv4() != dialed.is_ipv4())
         })
     }
 }
 
-/// The connections that a server's firewall may have stopped.
+/// A server's firewall, with the connections that it may have blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuspectFirewall {
     server: String,
@@ -118,13 +120,16 @@ pub struct SuspectFirewall {
     blocked_sources_and_ports: BTreeSet<(Option<IpAddr>, u16)>,
 }
 
-pub(super) fn suspect_firewalls(findings: &PreflightMeasurements) -> Vec<SuspectFirewall> {
+pub(super) fn suspect_firewalls(measurements: &PreflightMeasurements) -> Vec<SuspectFirewall> {
     let source = |from: &str, to: &str| {
-        let pair = findings.pairs.iter().find(|pair| pair.from == from && pair.to == to);
+        let pair = measurements
+            .pairs
+            .iter()
+            .find(|pair| pair.from == from && pair.to == to);
         pair.and_then(DialedPair::source_for_firewall_rule)
     };
-    let each = findings.firewalls.iter().map(|(server, firewall)| {
-        let stopped = findings.pairs.iter().filter_map(DialedPair::possibly_blocked_flow);
+    let each = measurements.firewalls.iter().map(|(server, firewall)| {
+        let stopped = measurements.pairs.iter().filter_map(DialedPair::possibly_blocked_flow);
         SuspectFirewall {
             server: server.clone(),
             firewall: firewall.clone(),

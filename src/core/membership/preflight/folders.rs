@@ -1,4 +1,5 @@
-//! The member's user can enter the folder of its configuration. The member itself checks the folders of its data and its program.
+//! Checks that the member's system user can enter the directory of its configuration. The member itself checks the
+//! directories of its data and its binary.
 
 use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Probe, ServerMeasurements, Severity};
 
@@ -13,19 +14,19 @@ pub(super) const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::EachServer(check_dir_access),
 };
 
-fn check_dir_access(name: &str, server: &ServerMeasurements, verdict: &mut PreflightReport) {
-    if let Some(folder) = &server.inaccessible_dir {
-        verdict.add_issue(InaccessibleDir(name, folder));
+fn check_dir_access(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
+    if let Some(dir) = &server.inaccessible_dir {
+        report.add_issue(InaccessibleDir(name, dir));
     }
 }
 
-/// A server, and its folder.
+/// A server, and the directory on it that the member's system user can't enter.
 struct InaccessibleDir<'a>(&'a str, &'a str);
 
 impl From<InaccessibleDir<'_>> for PreflightIssue {
-    fn from(InaccessibleDir(name, folder): InaccessibleDir<'_>) -> Self {
+    fn from(InaccessibleDir(name, dir): InaccessibleDir<'_>) -> Self {
         let text = format!(
-            "{name}: the member's system user can't enter {folder}. Unless another program needs these restricted permissions, run on the server: chown \
+            "{name}: the member's system user can't enter {dir}. Unless another program needs these restricted permissions, run on the server: chown \
              root:root /etc/etcd && chmod o+x /etc/etcd"
         );
         Self::new("folder-closed", Severity::Error, text)

@@ -1,4 +1,4 @@
-//! Larger messages arrive in both directions.
+//! Checks that large messages arrive in both directions.
 
 use super::table::Row;
 use super::{
@@ -12,10 +12,10 @@ pub(super) const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::EachPair(check_large_messages),
 };
 
-/// The code of a path that drops large packets.
+/// The error code for a path that drops large packets.
 pub const LARGE_MESSAGES_LOST_CODE: &str = "large-messages-lost";
 
-fn check_large_messages(pair: &DialedPair, verdict: &mut PreflightReport) {
+fn check_large_messages(pair: &DialedPair, report: &mut PreflightReport) {
     let DialOutcome::Open(trip) = &pair.outcome else { return };
     for (bulk, from, to) in [
         (trip.outbound_transfer, &pair.from, &pair.to),
@@ -23,14 +23,14 @@ fn check_large_messages(pair: &DialedPair, verdict: &mut PreflightReport) {
     ] {
         let Some(bulk) = bulk else { continue };
         if bulk.arrived_bytes == 0 {
-            verdict.add_issue(Finding::NothingArrived(pair, from));
+            report.add_issue(Finding::NothingArrived(pair, from));
         } else if bulk.arrived_bytes < bulk.sent_bytes {
-            verdict.add_issue(Finding::PartlyArrived(from, to, bulk));
+            report.add_issue(Finding::PartlyArrived(from, to, bulk));
         }
     }
 }
 
-/// The first name is the sender's.
+/// A large message that did not arrive, or arrived only in part. The first server name in each variant is the sender's.
 enum Finding<'a> {
     NothingArrived(&'a DialedPair, &'a str),
     PartlyArrived(&'a str, &'a str, BulkTransfer),

@@ -1,59 +1,63 @@
-//! The probe that `peer_ports`, `mtu` and `round_trips` share. New servers listen where their members will, and each pair makes one connection.
+//! The probe that `peer_ports`, `mtu` and `round_trips` share. New servers listen where their members will, and each
+//! pair makes one connection.
 
 use super::{BulkTransfer, ConnectionStats, DialOutcome, DialedPair, ProbeOutput};
 use crate::core::membership::sockets::{Socket, is_big_endian};
 
-/// Starts the listener, which runs [`responder_script`] for each connection. [`parse_listener_status`] reads the result.
+/// The script that starts the test listener, which runs [`responder_script`] for each connection.
+/// [`parse_listener_status`] parses the result.
 pub const LISTEN_SCRIPT: &str = include_str!("network/listen.sh");
-/// Connects to the listeners of other servers. [`record_dial_outcome`] reads the results.
+/// The script that connects to the test listeners of other servers. [`record_dial_outcome`] parses the results.
 pub const PROBE_SCRIPT: &str = include_str!("network/probe.sh");
-/// The shell function `end_preflight UNIT`, which stops the listener.
+/// Defines the shell function `end_preflight UNIT`, which stops the test listener.
 pub const STOP_LISTENER_SCRIPT: &str = include_str!("network/end.sh");
 
 /// The result of opening a connection. The texts are reasons for users.
 #[derive(Clone, Debug)]
 pub enum ConnectAttempt {
-    /// With the round trip in ms.
+    /// The connection was opened. The field is the round trip in ms, if it was measured.
     Open(Option<f64>),
-    /// Nothing listens there.
+    /// The connection was refused, because nothing listens at that port.
     Refused(String),
     /// The server has no program to connect with.
     NotTested(String),
     Failed(String),
 }
 
-/// The script with which this server answers one connection.
+/// The script with which this server's test listener responds to one connection.
 pub fn responder_script(server: &str, port: u16) -> String {
     format!("name={server} port={port}\n{}", include_str!("network/answer.sh"))
 }
 
-/// The kind of machine if the server listens, or why it does not. `None` if it was not asked to.
-pub fn parse_listener_status(answers: &dyn ProbeOutput) -> Option<Result<String, String>> {
-    let machine = answers.value("listening").map(|machine| Ok(machine.to_owned()));
-    machine.or_else(|| answers.value("not-listening").map(|why| Err(why.to_owned())))
+/// Whether the server's test listener started: `Ok` with the machine's architecture, or `Err` with the reason. `None`
+/// if no listener was requested.
+pub fn parse_listener_status(output: &dyn ProbeOutput) -> Option<Result<String, String>> {
+    let machine = output.value("listening").map(|machine| Ok(machine.to_owned()));
+    machine.or_else(|| output.value("not-listening").map(|why| Err(why.to_owned())))
 }
 
-/// Sets a pair's outcome from the answers of the server that connected, or else from its `plain` attempt.
+/// Sets a pair's outcome from the output of the server that connected, or else from its `plain` connection attempt.
 ///
-/// `machine` is from [`parse_listener_status`] of the other server. If `times` is false, the outcome has no round trip and no count of packets.
+/// `machine` is the other server's architecture, from [`parse_listener_status`]. If `times` is false, the outcome has
+/// no round trip and no packet counts.
 pub fn record_dial_outcome(
     pair: &mut DialedPair,
-    answers: &dyn ProbeOutput,
+    output: &dyn ProbeOutput,
     machine: Option<&str>,
     plain: Option<ConnectAttempt>,
     times: bool,
 ) {
     let plain = plain.map(|attempt| outcome_of_plain_connect(attempt, machine.is_some()));
-    if let Some(outcome) = parse_probe_outcome(answers, &pair.to, machine.unwrap_or_default()).or(plain) {
+    if let Some(outcome) = parse_probe_outcome(output, &pair.to, machine.unwrap_or_default()).or(plain) {
         pair.outcome = outcome;
     }
-    if answers.value(&format!("unresolved.{}", pair.to)).is_some() {
+    if output.value(&format!("unresolved.{}", pair.to)).is_some() {
         let name = pair.address.rsplit_once(':').map_or("", |(name, _)| name);
         pair.outcome = DialOutcome::NameNotResolved(name.to_owned());
     }
     if let DialOutcome::Open(trip) = &mut pair.outcome {
         if pair.uses_ssh_link {
-            // So near is only the end of the link, and the member sees its own server.
+            // These values describe only the local end of the link, and the member sees its own server as the source.
             (trip.round_trip_ms, trip.packets_sent_and_lost, trip.source_address) = (None, None, None);
         }
         if !times {
@@ -62,8 +66,8 @@ pub fn record_dial_outcome(
     }
 }
 
-/// The outcome of a plain connection attempt. If the preflight does not listen there, a member does. A restarting member refuses connections, which
-/// does not mean that the port is closed.
+/// Converts a plain connection attempt to an outcome. `listens`: the preflight's listener runs on the dialed server,
+/// and not a member. A restarting member refuses connections, which does not mean that the port is closed.
 fn outcome_of_plain_connect(attempt: ConnectAttempt, listens: bool) -> DialOutcome {
     match attempt {
         ConnectAttempt::Open(round_trip_ms) => DialOutcome::Open(ConnectionStats {
@@ -78,9 +82,9 @@ fn outcome_of_plain_connect(attempt: ConnectAttempt, listens: bool) -> DialOutco
     }
 }
 
-/// Parses the lines of the probe of one server; `None` if there are none.
-fn parse_probe_outcome(answers: &dyn ProbeOutput, to: &str, machine: &str) -> Option<DialOutcome> {
-    let lines = answers.values("probe").into_iter().filter_map(|line| {
+/// Parses the probe's output lines about the server `to`; `None` if there are none.
+fn parse_probe_outcome(output: &dyn ProbeOutput, to: &str, machine: &str) -> Option<DialOutcome> {
+    let lines = output.values("probe").into_iter().filter_map(|line| {
         let (name, rest) = line.split_once(' ')?;
         (name == to).then_some(rest)
     });
@@ -97,13 +101,13 @@ fn parse_probe_outcome(answers: &dyn ProbeOutput, to: &str, machine: &str) -> Op
             })
         };
         match what {
-            "code" => match answers.parse_connect_attempt(rest)? {
+            "code" => match output.parse_connect_attempt(rest)? {
                 ConnectAttempt::Open(_) => {}
                 ConnectAttempt::Refused(why) | ConnectAttempt::NotTested(why) | ConnectAttempt::Failed(why) => {
                     outcome = Some(DialOutcome::PortClosed(why));
                 }
             },
-            "open" => connected = answers.parse_milliseconds(rest),
+            "open" => connected = output.parse_milliseconds(rest),
             "stranger" => outcome = Some(DialOutcome::UnknownServiceResponded),
             "hello" => {
                 let name = words.first().copied().unwrap_or_default();
@@ -123,7 +127,7 @@ fn parse_probe_outcome(answers: &dyn ProbeOutput, to: &str, machine: &str) -> Op
                 };
                 let count = |key: &str| number(key)?.parse::<u64>().ok();
                 // A handshake that had to be repeated is no round trip.
-                let fastest = number("minrtt:").and_then(|ms| answers.parse_milliseconds(ms));
+                let fastest = number("minrtt:").and_then(|ms| output.parse_milliseconds(ms));
                 connected = [connected, fastest].into_iter().flatten().min_by(f64::total_cmp);
                 // A retransmission that the other end reports as a duplicate was no loss.
                 let lost = count("retrans:")

@@ -1,9 +1,10 @@
-//! Each server reaches the peer port of each other one.
+//! Checks that each server reaches the peer port of every other one.
 
 use super::table::Row;
 use super::{DialOutcome, DialedPair, Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Severity};
 
-/// Other code asks whether the user has switched it off.
+/// The check that all peer ports are reachable. It is visible to other modules, which test whether the user has
+/// switched it off.
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "peer_ports",
     description: "Whether the preflight checks that every server reaches the peer port of every other server, as its member will have to. If false, the \
@@ -12,9 +13,9 @@ pub const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::EachPair(check_peer_port),
 };
 
-fn check_peer_port(pair: &DialedPair, verdict: &mut PreflightReport) {
+fn check_peer_port(pair: &DialedPair, report: &mut PreflightReport) {
     if let Some(note) = issue_for_pair(pair) {
-        verdict.add_issue(note);
+        report.add_issue(note);
     }
     if pair.has_no_common_ip_family() && matches!(pair.outcome, DialOutcome::PortClosed(_)) {
         let text = format!(
@@ -22,7 +23,7 @@ fn check_peer_port(pair: &DialedPair, verdict: &mut PreflightReport) {
              server does have both families, set its `egress_addresses`, and open that port for them",
             pair.from, pair.address
         );
-        verdict.add_issue(PreflightIssue::new("no-common-address-family", Severity::Error, text));
+        report.add_issue(PreflightIssue::new("no-common-address-family", Severity::Error, text));
     } else if pair.may_be_at_different_sites
         && matches!(
             pair.outcome,
@@ -34,11 +35,11 @@ fn check_peer_port(pair: &DialedPair, verdict: &mut PreflightReport) {
             "{one} has the same `network` as {other}, so they connect by private address. If they are at two sites, give each site a \
              `network` of its own"
         );
-        verdict.add_issue(PreflightIssue::new("network-may-be-two", Severity::Error, text));
+        report.add_issue(PreflightIssue::new("network-may-be-two", Severity::Error, text));
     }
 }
 
-/// The findings of this check are the variants of [`DialOutcome`].
+/// The issue that a pair's [`DialOutcome`] causes; `None` if the port is open.
 fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
     let (from, to) = (&pair.from, &pair.to);
     let leads_elsewhere = |answering: &str| {

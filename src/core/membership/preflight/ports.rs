@@ -1,9 +1,10 @@
-//! No other process has the ports of a member.
+//! Checks that no other process uses a member's ports.
 
 use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, ServerMeasurements, Severity};
 use crate::core::membership::bootstrap::port_in_use_message;
 
-/// Other code asks whether the user has switched it off.
+/// The check that a member's ports are free. It is visible to other modules, which test whether the user has switched
+/// it off.
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "ports",
     description: "Whether the preflight checks that the peer port and the client port are free on each server. Default: true.",
@@ -11,14 +12,14 @@ pub const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::EachServer(check_ports_are_free),
 };
 
-fn check_ports_are_free(name: &str, server: &ServerMeasurements, verdict: &mut PreflightReport) {
+fn check_ports_are_free(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
     for (port, process) in &server.ports_in_use {
-        verdict.add_issue(Finding::PortInUse(name, *port, process));
+        report.add_issue(Finding::PortInUse(name, *port, process));
     }
 }
 
 enum Finding<'a> {
-    /// A server, the port, and the process that has it.
+    /// A port is in use. The fields are the server, the port, and the process that uses it.
     PortInUse(&'a str, u16, &'a str),
 }
 

@@ -1,10 +1,11 @@
-//! Round trips between the networks are short, and few packets are lost.
+//! Checks that round trips between the networks are short, and few packets are lost.
 
 use std::collections::BTreeMap;
 
 use super::{DialOutcome, Evaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
 
-/// Other code asks whether the user has switched it off.
+/// The check of round trips and packet loss. It is visible to other modules, which test whether the user has switched
+/// it off.
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "round_trips",
     description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). It also decides whether `heartbeat_interval` and \
@@ -13,25 +14,30 @@ pub const CHECK: PreflightCheck = PreflightCheck {
     evaluator: Evaluator::WholeCluster(check_round_trips),
 };
 
-/// From here on every write is felt to wait for the network.
+/// The round trip from which the preflight warns, because every write noticeably waits for the network.
 const ROUND_TRIP_WARNING_MS: f64 = 150.0;
-/// Packets of a hundred that were lost, from which on streams stall noticeably.
+/// The packet loss from which the preflight warns, because streams stall noticeably.
 const PACKET_LOSS_WARNING_PERCENT: f64 = 0.5;
-/// So few may be lost by chance.
+/// The number of lost packets that may be accidental, and causes no warning.
 const MAX_IGNORED_LOST_PACKETS: u64 = 2;
 
-/// The slow ones among the paths between two networks. A path is the same for all servers of a network, and packets of one
-/// connection are too few to tell what part of them is lost.
-fn check_round_trips(findings: &PreflightMeasurements, verdict: &mut PreflightReport) {
+/// Warns about slow or lossy paths between networks. The measurements are combined for each pair of networks: all their
+/// servers share the path, and one connection has too few packets for a loss rate.
+fn check_round_trips(measurements: &PreflightMeasurements, report: &mut PreflightReport) {
     #[derive(Default)]
     struct NetworkPathStats {
         longest_round_trip_ms: Option<f64>,
         sent_packets: u64,
         lost_packets: u64,
     }
-    let network = |name: &str| findings.servers.get(name).map_or("", |server| server.network.as_str());
+    let network = |name: &str| {
+        measurements
+            .servers
+            .get(name)
+            .map_or("", |server| server.network.as_str())
+    };
     let mut paths: BTreeMap<(&str, &str), NetworkPathStats> = BTreeMap::new();
-    for pair in &findings.pairs {
+    for pair in &measurements.pairs {
         let DialOutcome::Open(trip) = &pair.outcome else {
             continue;
         };
@@ -47,16 +53,15 @@ fn check_round_trips(findings: &PreflightMeasurements, verdict: &mut PreflightRe
         let loss = packet_loss_percent(path.lost_packets, path.sent_packets)
             .filter(|percent| *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_IGNORED_LOST_PACKETS);
         match (path.longest_round_trip_ms, loss) {
-            (ms, Some(loss)) => verdict.add_issue(Finding::PacketLoss(one, other, ms, loss)),
-            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => {
-                verdict.add_issue(Finding::LongRoundTrip(one, other, ms))
-            }
+            (ms, Some(loss)) => report.add_issue(Finding::PacketLoss(one, other, ms, loss)),
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => report.add_issue(Finding::LongRoundTrip(one, other, ms)),
             (_, None) => {}
         }
     }
 }
 
-/// Two networks, the longest round trip in ms, and the percentage of lost packets.
+/// A slow or lossy path. Each variant has the two networks and the longest round trip in ms, and `PacketLoss` also has
+/// the percentage of lost packets.
 enum Finding<'a> {
     LongRoundTrip(&'a str, &'a str, f64),
     PacketLoss(&'a str, &'a str, Option<f64>, f64),
@@ -65,7 +70,7 @@ enum Finding<'a> {
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         let (Finding::LongRoundTrip(one, other, _) | Finding::PacketLoss(one, other, ..)) = finding;
-        let (code, seen) = match finding {
+        let (code, observation) = match finding {
             Finding::LongRoundTrip(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
             Finding::PacketLoss(.., ms, loss) => {
                 let trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
@@ -81,14 +86,14 @@ impl From<Finding<'_>> for PreflightIssue {
             code,
             Severity::Warning,
             format!(
-                "{place} {seen}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
+                "{place} {observation}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
                 guide \"Latency\""
             ),
         )
     }
 }
 
-/// How many of a hundred packets were lost.
+/// The percentage of lost packets; `None` if none were sent.
 #[allow(clippy::cast_precision_loss)]
 pub fn packet_loss_percent(lost: u64, sent: u64) -> Option<f64> {
     // More than all can't be lost.
@@ -96,7 +101,8 @@ pub fn packet_loss_percent(lost: u64, sent: u64) -> Option<f64> {
 }
 
 impl PreflightMeasurements {
-    /// A round trip takes equally long from both ends. If one end measured more, that was local delay.
+    /// Sets both directions of each pair to the shorter of their round trips, and estimates those through links. A
+    /// round trip takes equally long from both ends, so a longer measurement was local delay.
     pub fn make_round_trips_symmetric(&mut self) {
         let trips: Vec<(String, String, f64)> = self
             .pairs
@@ -117,8 +123,9 @@ impl PreflightMeasurements {
         self.estimate_link_round_trips(&trips);
     }
 
-    /// The near end of a link answers at once, wherever the member is. So that round trip is the one of the other direction, or the sum of the ways
-    /// to the nearest relay.
+    /// Estimates the round trips of pairs that connect through an SSH link, whose local end responds at once wherever
+    /// the member is. The estimate is the round trip of the other direction, or else the sum of both servers' round
+    /// trips to the nearest relay.
     fn estimate_link_round_trips(&mut self, trips: &[(String, String, f64)]) {
         let between = |one: &str, other: &str| {
             let measured = trips

@@ -1,4 +1,5 @@
-//! The pairs that don't reach each other, as a table. Its lines begin with spaces: Terraform leaves these as they are.
+//! Renders the pairs that don't reach each other as a table. Its lines begin with spaces, so that Terraform leaves them
+//! as they are.
 
 use std::fmt::Write as _;
 
@@ -6,7 +7,7 @@ use super::{DialedPair, IssueBody, PreflightReport};
 
 const COLUMN_HEADERS: [&str; 5] = ["from", "to", "at", "what happened", "what to open or fix"];
 
-/// The cells below [`COLUMN_HEADERS`].
+/// One row of the table: a cell for each of the [`COLUMN_HEADERS`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Row(pub [String; 5]);
 
@@ -17,8 +18,8 @@ impl Row {
 }
 
 /// The table of the errors that are about pairs; empty if there are none.
-pub fn table(verdict: &PreflightReport) -> String {
-    let rows = verdict.issues.iter().filter_map(|note| match &note.body {
+pub fn table(report: &PreflightReport) -> String {
+    let rows = report.issues.iter().filter_map(|note| match &note.body {
         IssueBody::TableRow(Row(cells)) => Some(cells.clone()),
         IssueBody::Text(_) => None,
     });

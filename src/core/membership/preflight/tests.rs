@@ -39,15 +39,15 @@ fn measurements_with(pairs: Vec<DialedPair>) -> PreflightMeasurements {
     }
 }
 
-fn error_messages(findings: &PreflightMeasurements) -> Vec<String> {
-    evaluate_checks(findings)
+fn error_messages(measurements: &PreflightMeasurements) -> Vec<String> {
+    evaluate_checks(measurements)
         .messages(Severity::Error)
         .map(ToString::to_string)
         .collect()
 }
 
-fn warning_messages(findings: &PreflightMeasurements) -> Vec<String> {
-    evaluate_checks(findings)
+fn warning_messages(measurements: &PreflightMeasurements) -> Vec<String> {
+    evaluate_checks(measurements)
         .messages(Severity::Warning)
         .map(ToString::to_string)
         .collect()
@@ -55,23 +55,23 @@ fn warning_messages(findings: &PreflightMeasurements) -> Vec<String> {
 
 #[test]
 fn open_pairs_cause_no_issues() {
-    let verdict = evaluate_checks(&measurements_with(vec![
+    let report = evaluate_checks(&measurements_with(vec![
         dialed_pair("a1", "b1", open_outcome(25.0)),
         dialed_pair("b1", "a1", open_outcome(26.5)),
     ]));
-    assert!(verdict.issues.is_empty());
+    assert!(report.issues.is_empty());
 }
 
 #[test]
 fn a_round_trip_is_the_shorter_one_of_both_ends() {
-    let mut findings = measurements_with(vec![
+    let mut measurements = measurements_with(vec![
         dialed_pair("a1", "b1", open_outcome(25.0)),
         dialed_pair("b1", "a1", open_outcome(190.0)),
         dialed_pair("a1", "c1", open_outcome(30.0)),
         dialed_pair("c1", "a1", DialOutcome::UnknownServiceResponded),
     ]);
-    findings.make_round_trips_symmetric();
-    for (pair, ms) in findings.pairs.iter().zip([25.0, 25.0, 30.0]) {
+    measurements.make_round_trips_symmetric();
+    for (pair, ms) in measurements.pairs.iter().zip([25.0, 25.0, 30.0]) {
         assert!(matches!(&pair.outcome, DialOutcome::Open(trip) if trip.round_trip_ms == Some(ms)));
     }
 }
@@ -83,14 +83,14 @@ fn a_links_round_trip_is_estimated_from_the_underlying_path() {
         pair.uses_ssh_link = true;
         pair
     };
-    let mut findings = measurements_with(vec![
+    let mut measurements = measurements_with(vec![
         linked("a1", "b1"),
         dialed_pair("b1", "a1", open_outcome(40.0)),
         dialed_pair("c1", "a1", open_outcome(60.0)),
         linked("b1", "c1"),
     ]);
-    findings.make_round_trips_symmetric();
-    let trip = |index: usize| match &findings.pairs[index].outcome {
+    measurements.make_round_trips_symmetric();
+    let trip = |index: usize| match &measurements.pairs[index].outcome {
         DialOutcome::Open(trip) => trip.round_trip_ms,
         _ => None,
     };
@@ -99,7 +99,7 @@ fn a_links_round_trip_is_estimated_from_the_underlying_path() {
 
 #[test]
 fn closed_pairs_are_shown_as_a_table() {
-    let verdict = evaluate_checks(&measurements_with(vec![
+    let report = evaluate_checks(&measurements_with(vec![
         dialed_pair("a1", "b1", DialOutcome::PortClosed("no answer within 5 s".to_owned())),
         dialed_pair("b1", "a1", open_outcome(1.0)),
         dialed_pair("c1", "b1", DialOutcome::WrongServerResponded("a1".to_owned())),
@@ -120,7 +120,7 @@ fn closed_pairs_are_shown_as_a_table() {
             }),
         ),
     ]));
-    insta::assert_snapshot!(table(&verdict), @r#"
+    insta::assert_snapshot!(table(&report), @r#"
     from  to  at                 what happened                                   what to open or fix
     a1    b1  203.0.113.21:2380  no answer within 5 s                            TCP from a1 (203.0.113.11) to b1 port 2380
     c1    b1  203.0.113.21:2380  a1 answers there                                make 203.0.113.21:2380 lead to b1
@@ -132,16 +132,16 @@ fn closed_pairs_are_shown_as_a_table() {
 #[test]
 fn only_the_clock_that_is_off_is_reported() {
     let clocks = |clocks: &[(&str, i64, i64)]| {
-        let mut findings = measurements_with(Vec::new());
-        findings
+        let mut measurements = measurements_with(Vec::new());
+        measurements
             .servers
             .retain(|name, _| clocks.iter().any(|(other, ..)| name == other));
         for (name, ms, uncertain) in clocks {
-            if let Some(server) = findings.servers.get_mut(*name) {
+            if let Some(server) = measurements.servers.get_mut(*name) {
                 server.clock_offset_ms = Some((*ms, *uncertain));
             }
         }
-        findings
+        measurements
     };
     let one = clocks(&[("a1", 3, 20), ("b1", -20_050, 20), ("c1", -8, 20)]);
     assert_eq!(
@@ -167,15 +167,15 @@ fn only_the_clock_that_is_off_is_reported() {
 #[test]
 fn only_slow_or_full_disks_are_reported() {
     let disk = |fsync_durations_ms: Vec<f64>, free_mib: u64| {
-        let mut findings = measurements_with(Vec::new());
-        if let Some(server) = findings.servers.get_mut("b1") {
+        let mut measurements = measurements_with(Vec::new());
+        if let Some(server) = measurements.servers.get_mut("b1") {
             server.disk = Some(DiskMeasurements {
                 directory: "/var/lib/etcd".to_owned(),
                 free_mib: Some(free_mib),
                 fsync_durations_ms,
             });
         }
-        findings
+        measurements
     };
     let mut writes = vec![2.0; 20];
     writes[3] = 80.0;
@@ -241,8 +241,8 @@ fn an_unexpected_source_address_causes_no_error() {
         source_address: Some(source),
         ..ConnectionStats::default()
     });
-    let verdict = evaluate_checks(&measurements_with(vec![dialed_pair("a1", "b1", outcome)]));
-    assert!(verdict.issues.is_empty());
+    let report = evaluate_checks(&measurements_with(vec![dialed_pair("a1", "b1", outcome)]));
+    assert!(report.issues.is_empty());
 }
 
 #[test]
@@ -267,16 +267,16 @@ fn a_check_that_is_switched_off_refuses_nothing() {
 
 #[test]
 fn findings_have_codes() {
-    let verdict = evaluate_checks(&measurements_with(vec![
+    let report = evaluate_checks(&measurements_with(vec![
         dialed_pair("a1", "b1", DialOutcome::PortClosed("refused".to_owned())),
         dialed_pair("b1", "a1", DialOutcome::UnknownServiceResponded),
         dialed_pair("a1", "c1", open_outcome(200.0)),
     ]));
     assert_eq!(
-        verdict.codes(Severity::Error),
+        report.codes(Severity::Error),
         ["peer-port-closed", "stranger-answers"].into()
     );
-    assert_eq!(verdict.codes(Severity::Warning), ["round-trip-long"].into());
+    assert_eq!(report.codes(Severity::Warning), ["round-trip-long"].into());
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn two_sites_in_one_network_get_the_advice_to_split_it() {
     assert!(codes(true).contains("network-may-be-two") && !codes(false).contains("network-may-be-two"));
 }
 
-/// The verdict on a closed pair whose first server has only this address.
+/// The preflight's report on a closed pair whose dialing server has only this address.
 fn report_for_closed_pair_from(source: &str) -> PreflightReport {
     evaluate_checks(&measurements_with(vec![DialedPair {
         expected_sources: vec![source.parse().unwrap()],
@@ -306,12 +306,12 @@ fn report_for_closed_pair_from(source: &str) -> PreflightReport {
 
 #[test]
 fn servers_without_a_common_ip_family_get_no_firewall_advice() {
-    let verdict = report_for_closed_pair_from("2001:db8::1");
+    let report = report_for_closed_pair_from("2001:db8::1");
     assert_eq!(
-        verdict.codes(Severity::Error),
+        report.codes(Severity::Error),
         BTreeSet::from(["no-common-address-family"])
     );
-    assert!(!table(&verdict).contains("TCP"));
+    assert!(!table(&report).contains("TCP"));
 }
 
 #[test]

@@ -21,11 +21,11 @@ fn rollback_request(lost: &[&str]) -> RollbackRequest {
     }
 }
 
-/// The members a, b and c at revision 70.
+/// Three healthy servers a, b and c, whose members are at revision 70.
 fn healthy_servers() -> ObservedServers {
     let mut observed = ObservedServers::default();
     for name in ["a", "b", "c"] {
-        let holding = ServerContents {
+        let contents = ServerContents {
             member: MemberObservation {
                 cluster_token: Some("old".into()),
                 has_data: true,
@@ -36,7 +36,9 @@ fn healthy_servers() -> ObservedServers {
             revision: Some(70),
             ..ServerContents::default()
         };
-        observed.servers.insert(name.into(), ObservedServer::Reachable(holding));
+        observed
+            .servers
+            .insert(name.into(), ObservedServer::Reachable(contents));
         facts_mut(&mut observed, name).installed = Some(INSTALLED_MEMBER);
     }
     observed
@@ -48,7 +50,7 @@ fn facts_mut<'a>(observed: &'a mut ObservedServers, name: &str) -> &'a mut Rollb
 
 fn contents_mut<'a>(observed: &'a mut ObservedServers, name: &str) -> &'a mut ServerContents {
     match observed.servers.get_mut(name) {
-        Some(ObservedServer::Reachable(holding)) => holding,
+        Some(ObservedServer::Reachable(contents)) => contents,
         other => panic!("{other:?}"),
     }
 }

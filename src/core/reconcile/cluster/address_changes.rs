@@ -7,7 +7,8 @@ use crate::core::membership::machine_replacement::VotersAfterRelocation;
 use crate::core::membership::rerouting::{report_failed_paths, servers_that_must_listen_first};
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    /// Refuses to take the members that the quorum needs away from their machines.
+    /// Fails if the change points servers at empty machines while their old machines still hold members that the quorum
+    /// needs.
     pub(super) async fn refuse_abandoning_quorum(
         &self,
         staying: &ObservationsByServer,
@@ -17,15 +18,14 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let voters = || staying.iter().filter(|(name, _)| before.servers.contains(*name));
         let with_data = |has_data: bool| {
-            let found = voters().filter(
-                move |(_, seen)| matches!(seen, Ok(seen) if seen.contents.member_data_dir.is_some() == has_data),
-            );
+            let found =
+                voters().filter(move |(_, observation)| matches!(observation, Ok(observation) if observation.contents.member_data_dir.is_some() == has_data));
             found.map(|(name, _)| name.clone())
         };
         let relocation = VotersAfterRelocation {
             total: voters().count(),
             with_data: with_data(true).count(),
-            unreachable: voters().filter(|(_, seen)| seen.is_err()).count(),
+            unreachable: voters().filter(|(_, observation)| observation.is_err()).count(),
         };
         let emptied: BTreeSet<String> = with_data(false)
             .filter(|name| self.change.servers_with_new_ssh_address.contains(name))
@@ -34,10 +34,10 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             return Ok(());
         }
         let old = self.backend.observe_old_machines(&emptied).await.into_iter();
-        let intact = old.filter_map(|(name, seen)| {
-            let mut seen = seen.ok()?;
-            seen.flag_foreign_token(&self.change.token);
-            (seen.contents.member_data_dir.is_some() && seen.machine.member_name.as_ref() == Some(&name))
+        let intact = old.filter_map(|(name, observation)| {
+            let mut observation = observation.ok()?;
+            observation.flag_foreign_token(&self.change.token);
+            (observation.contents.member_data_dir.is_some() && observation.machine.member_name.as_ref() == Some(&name))
                 .then_some(name)
         });
         let intact: BTreeSet<String> = intact.collect();
@@ -47,10 +47,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
     }
 
-    /// Refuses to replace paths that work by paths that don't. `empty` are the servers that have no member yet.
+    /// Fails if the change replaces a working network path between two servers with one that does not work. `empty`
+    /// names the servers that have no member yet.
     pub(super) async fn refuse_broken_new_paths(
         &self,
-        look: &B::Observations,
+        observations: &B::Observations,
         empty: &BTreeSet<String>,
     ) -> Result<(), ReconcileClusterError> {
         if !self.change.changes_peer_addresses
@@ -65,7 +66,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         if let Ok(Some(_)) = self.backend.survey(None).await {
             self.session.observations.record_quorum_before_rerouting();
         }
-        let paths = self.backend.probe_new_paths(look, empty).await;
+        let paths = self.backend.probe_new_paths(observations, empty).await;
         let (verdict, late) = (report_failed_paths(&paths), servers_that_must_listen_first(&paths));
         if verdict.has_errors() {
             return Err(ReconcileClusterError::NewPathClosed(verdict));

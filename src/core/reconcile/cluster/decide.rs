@@ -22,17 +22,18 @@ use crate::core::membership::server_removal::{
 type ServerLocations = BTreeMap<String, LocatedServer>;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    /// `founded`: whether the cluster was founded, if its servers say so.
+    /// Runs all checks that come before the first write, and returns what to write. `bootstrapped` is whether the
+    /// cluster was bootstrapped, or `None` if its servers don't show it.
     pub(super) async fn decide(
         &self,
-        (desired, founded): (ChangeKind, Option<bool>),
-        look: &B::Observations,
+        (desired, bootstrapped): (ChangeKind, Option<bool>),
+        observations: &B::Observations,
         mut snapshot: Option<B::Snapshot>,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<WritePlan<B::Snapshot>, ReconcileClusterError> {
-        let fleet = self.observed_fleet(look);
+        let fleet = self.observed_fleet(observations);
         let places = self.server_locations(&fleet.desired_servers);
-        self.check_server_locations(desired, &places, &fleet.desired_servers, look)
+        self.check_server_locations(desired, &places, &fleet.desired_servers, observations)
             .await?;
         let issues_permits = match self.change.kind {
             ClusterKind::Etcd => self.decide_etcd_bootstrap(desired, &fleet, done)?,
@@ -54,13 +55,13 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         } else {
             snapshot = None;
         }
-        // If in doubt, treat the cluster as founded.
-        let may_have_voters = founded != Some(false) || done.is_bootstrapped;
+        // If in doubt, treat the cluster as bootstrapped.
+        let may_have_voters = bootstrapped != Some(false) || done.is_bootstrapped;
         let server_removals = self.decide_server_removals(may_have_voters, &places, &fleet).await?;
         self.refuse_abandoning_quorum(&fleet.desired_servers).await?;
         let empty = self.new_servers_without_member(&fleet.desired_servers);
-        self.refuse_broken_new_paths(look, &empty).await?;
-        self.run_preflight(&empty, look, done).await?;
+        self.refuse_broken_new_paths(observations, &empty).await?;
+        self.run_preflight(&empty, observations, done).await?;
         self.remove_old_members()
             .await
             .map_err(ReconcileClusterError::OldMembersNotRemoved)?;
@@ -75,34 +76,35 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         })
     }
 
-    /// The servers of the map with the machines that answered.
+    /// Returns the desired servers, each with the identity of the machine that responded at its address.
     fn server_locations(&self, staying: &ObservationsByServer) -> ServerLocations {
         let mut places = self.change.servers.clone();
         for (name, server) in &mut places {
-            let seen = staying.get(name).and_then(|seen| seen.as_ref().ok());
-            server.machine = seen.map(|seen| seen.machine.clone());
+            let observation = staying.get(name).and_then(|observation| observation.as_ref().ok());
+            server.machine = observation.map(|observation| observation.machine.clone());
         }
         places
     }
 
-    /// Refuses servers that are at the machines of others: every view with such an address would be wrong.
+    /// Fails if the address of a server leads to the machine of another server, since every view with that address
+    /// would be wrong.
     async fn check_server_locations(
         &self,
         desired: ChangeKind,
         places: &ServerLocations,
         staying: &ObservationsByServer,
-        look: &B::Observations,
+        observations: &B::Observations,
     ) -> Result<(), ReconcileClusterError> {
         let mut wrong = find_location_errors(places);
         if desired != ChangeKind::UpdateViews {
-            // The decision on founding judges servers of other clusters.
+            // The bootstrap decision checks servers of other clusters.
             for wrong in wrong.values_mut() {
                 wrong.retain(|one| !matches!(one, LocationError::OtherCluster(_)));
             }
             wrong.retain(|_, wrong| !wrong.is_empty());
         }
         if wrong.is_empty() && self.change.prior_state.is_some() {
-            wrong = self.backend.find_misdirected_addresses(look, staying).await;
+            wrong = self.backend.find_misdirected_addresses(observations, staying).await;
         }
         match wrong.is_empty() {
             true => Ok(()),
@@ -110,7 +112,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
     }
 
-    /// Whether the servers get the right to found the cluster.
+    /// Decides whether the servers get permits to bootstrap an etcd cluster, and returns `true` if they do.
     fn decide_etcd_bootstrap(
         &self,
         desired: ChangeKind,
@@ -123,19 +125,20 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             (ChangeKind::RetryBootstrap, Some(before)) => {
                 let mut removed = bootstrap_decision_input(&fleet.removed_servers);
                 removed.retain(|name, _| before.initial_members.contains(name));
-                let (founders, moved) = (
+                let (initial_members, moved) = (
                     &before.initial_members,
                     !self.change.servers_with_new_peer_port.is_empty(),
                 );
                 let token = &self.change.token;
-                let had_quorum =
-                    !before.needs_new_permits && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
+                let had_quorum = !before.needs_new_permits
+                    && may_have_had_quorum(token, initial_members, servers.iter().chain(&removed));
                 let decision = match had_quorum {
                     true => BootstrapDecision::AlreadyStarted,
-                    false => decide_resumed_bootstrap(token, founders, &servers, &removed, moved),
+                    false => decide_resumed_bootstrap(token, initial_members, &servers, &removed, moved),
                 };
                 done.is_bootstrapped = had_quorum
-                    || (decision == BootstrapDecision::AlreadyStarted && (moved || !servers.keys().eq(founders)));
+                    || (decision == BootstrapDecision::AlreadyStarted
+                        && (moved || !servers.keys().eq(initial_members)));
                 done.initial_members = Some(before.initial_members.clone());
                 decision
             }
@@ -151,7 +154,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
     }
 
-    /// Whether one server gets the right to found a k3s cluster.
+    /// Decides whether one server gets the permit to bootstrap a k3s cluster, and returns `true` if one does.
     fn decide_k3s_bootstrap(
         &self,
         desired: ChangeKind,
@@ -174,7 +177,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         Ok(done.initial_members.is_some())
     }
 
-    /// Decides about the servers that leave. `votes`: whether their members may have a vote.
+    /// Decides what to do with each server that is removed from the cluster, and fails if any removal is refused.
+    /// `votes` is true if the members of these servers may be voters.
     async fn decide_server_removals(
         &self,
         votes: bool,
@@ -195,11 +199,11 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             false => None,
         };
         let list = survey.map(|survey| self.backend.member_list(&survey));
-        let vacating = fleet.removed_servers.iter().map(|(name, seen)| {
-            let contents = seen.as_ref().ok().map(|seen| ServerContents {
-                member_is_running: seen.member_is_running,
-                member_data_dir: seen.contents.member_data_dir.clone(),
-                stays_under_name: server_on_same_machine(&seen.machine, places).map(str::to_owned),
+        let removals = fleet.removed_servers.iter().map(|(name, observation)| {
+            let contents = observation.as_ref().ok().map(|observation| ServerContents {
+                member_is_running: observation.member_is_running,
+                member_data_dir: observation.contents.member_data_dir.clone(),
+                stays_under_name: server_on_same_machine(&observation.machine, places).map(str::to_owned),
             });
             let list_status = match &list {
                 None => MemberListing::Unknown,
@@ -226,23 +230,25 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             };
             (name.clone(), decision)
         });
-        let vacating: BTreeMap<String, ServerRemovalDecision> = vacating.collect();
-        let refused = vacating.iter().filter_map(|(name, decision)| match decision {
+        let removals: BTreeMap<String, ServerRemovalDecision> = removals.collect();
+        let refused = removals.iter().filter_map(|(name, decision)| match decision {
             ServerRemovalDecision::Refuse(refusal) => Some((name.clone(), refusal.clone())),
             _ => None,
         });
         let refused: BTreeMap<_, _> = refused.collect();
         match refused.is_empty() {
-            true => Ok(vacating),
+            true => Ok(removals),
             false => Err(ReconcileClusterError::ServerRemovalRefused(refused)),
         }
     }
 
-    /// The fresh servers that have nothing of a member yet.
+    /// Returns the new or moved servers that have neither data nor a running member.
     fn new_servers_without_member(&self, staying: &ObservationsByServer) -> BTreeSet<String> {
         let is_clean = |name: &&String| {
-            let seen = staying.get(*name).and_then(|seen| seen.as_ref().ok());
-            seen.is_some_and(|seen| seen.contents.member_data_dir.is_none() && !seen.member_is_running)
+            let observation = staying.get(*name).and_then(|observation| observation.as_ref().ok());
+            observation.is_some_and(|observation| {
+                observation.contents.member_data_dir.is_none() && !observation.member_is_running
+            })
         };
         self.change
             .new_or_moved_servers
@@ -252,17 +258,18 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             .collect()
     }
 
-    /// The preflight of the `empty` servers, and of new ports.
+    /// Runs the preflight checks for the `empty` servers and for new peer ports, and fails if they find a blocking
+    /// problem.
     async fn run_preflight(
         &self,
         empty: &BTreeSet<String>,
-        look: &B::Observations,
+        observations: &B::Observations,
         done: &mut ClusterOutcome<B::Snapshot>,
     ) -> Result<(), ReconcileClusterError> {
         if empty.is_empty() && self.change.servers_with_new_peer_port.is_empty() {
             return Ok(());
         }
-        done.preflight_measurements = self.backend.preflight(look, empty).await;
+        done.preflight_measurements = self.backend.preflight(observations, empty).await;
         done.preflight_report = evaluate_checks(&done.preflight_measurements);
         match done.preflight_report.has_errors() {
             false => Ok(()),
@@ -271,22 +278,22 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     }
 }
 
-/// The servers in the form that the decision on founding takes.
+/// Converts the observations of the servers into the form that the bootstrap decision takes.
 fn bootstrap_decision_input(servers: &ObservationsByServer) -> BTreeMap<String, ObservedServer> {
-    let seen = servers.iter().map(|(name, seen)| {
-        let seen = match seen {
-            Ok(seen) => ObservedServer::Reachable(seen.contents.clone()),
+    let observation = servers.iter().map(|(name, observation)| {
+        let observation = match observation {
+            Ok(observation) => ObservedServer::Reachable(observation.contents.clone()),
             Err(why) => ObservedServer::Unreachable(why.clone()),
         };
-        (name.clone(), seen)
+        (name.clone(), observation)
     });
-    seen.collect()
+    observation.collect()
 }
 
-/// Where data of a previous cluster was set aside.
+/// Returns, for each server that has any, the paths to which data of a previous cluster was moved aside.
 fn moved_aside_data_dirs(servers: &ObservationsByServer) -> BTreeMap<String, Vec<String>> {
-    let aside = servers.iter().filter_map(|(name, seen)| {
-        let aside = &seen.as_ref().ok()?.moved_aside_data_dirs;
+    let aside = servers.iter().filter_map(|(name, observation)| {
+        let aside = &observation.as_ref().ok()?.moved_aside_data_dirs;
         (!aside.is_empty()).then(|| (name.clone(), aside.clone()))
     });
     aside.collect()

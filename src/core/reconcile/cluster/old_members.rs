@@ -1,4 +1,5 @@
-//! The previous members of new machines leave, while the state still has the addresses that identify them.
+//! Removes the previous members of replaced machines from the member list, while the state still has the addresses that
+//! identify them.
 
 use std::future::ready;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::ports::survey_under_lock;
 use crate::core::reconcile::turn::Turn;
 
-/// How long to wait for a quorum: the previous machine may have led.
+/// How long to wait for a quorum. An election may be needed, since the replaced machine may have been the leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,4 +1,4 @@
-//! The cluster is taken off the servers that leave it.
+//! Cleans up the servers that are removed from a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -14,15 +14,16 @@ use crate::core::reconcile::ports::survey_under_lock;
 use crate::core::reconcile::turn::Turn;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    /// `votes`: whether members of the cluster may have a vote.
+    /// Cleans up each removed server as was decided, and returns the outcomes. `votes` is true if members of the
+    /// cluster may be voters, in which case a leftover member is stopped only under the cluster's lock.
     pub(super) async fn clean_up_removed_servers(
         &self,
-        vacating: &BTreeMap<String, ServerRemovalDecision>,
+        removals: &BTreeMap<String, ServerRemovalDecision>,
         votes: bool,
-        look: &B::Observations,
+        observations: &B::Observations,
     ) -> Vec<(String, CleanupOutcome)> {
         let decided = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
-            let decided = vacating.iter().filter(|(_, one)| *one == decision);
+            let decided = removals.iter().filter(|(_, one)| *one == decision);
             decided.map(|(name, _)| name.clone()).collect()
         };
         let mut left = clean_up_servers(
@@ -56,7 +57,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 ),
             }
         }
-        let mut leaving = self.observed_fleet(look).removed_servers;
+        let mut leaving = self.observed_fleet(observations).removed_servers;
         for name in decided(&ServerRemovalDecision::SkipUnreachable) {
             if let Some(Err(why)) = leaving.remove(&name) {
                 left.push((name, CleanupOutcome::Unreachable(why)));
@@ -65,7 +66,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         left
     }
 
-    /// Waits for the cluster's lock, and looks at the member list again. Returns those of the servers whose members it still does not have.
+    /// Takes the cluster's lock, and reads the member list again. Returns the turn that holds the lock, and those of
+    /// `servers` whose members are still not in the list.
     async fn lock_and_find_unlisted(
         &self,
         servers: &BTreeSet<String>,

@@ -8,13 +8,13 @@ use crate::core::reconcile::cleanup::{CleanupReport, FailureCause, LeftoverMembe
 use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::turn::ClusterLock;
 
-/// Servers that answer as a test says, and note what is asked of them.
+/// A fake backend that returns the responses which a test has set up, and records the calls that it gets.
 #[derive(Default)]
 struct FakeBackend {
     fleet: ObservedFleet,
     is_bootstrapped: Option<bool>,
     member_ids: Option<BTreeMap<String, u64>>,
-    /// Whether another run adds `c1` again before the lock is had.
+    /// Whether another run adds the member `c1` again before this run gets the lock.
     adds_c1_before_lock: bool,
     snapshot: Option<Result<(), String>>,
     failed_snapshot_uploads: BTreeMap<String, String>,
@@ -190,7 +190,8 @@ fn name_set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// A change to servers with these names. `before`: the cluster as the state has it, if it is there.
+/// Builds a change to a cluster with the named servers. `before` names the servers in Terraform's state, or is `None`
+/// for a new cluster.
 fn cluster_change(servers: &[&str], before: Option<&[&str]>) -> ClusterChange {
     let place = |(number, name): (usize, &&str)| {
         let server = LocatedServer {
@@ -227,9 +228,9 @@ fn private_ip(number: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(number).unwrap_or(u8::MAX)).into()
 }
 
-/// Servers on which nothing is.
+/// Builds observations of servers that have no data and no member.
 fn empty_servers(servers: &[&str]) -> ObservationsByServer {
-    let seen = |name: &&str| {
+    let observation = |name: &&str| {
         let machine = MachineIdentity {
             system_id: Some((*name).to_owned()),
             ..MachineIdentity::default()
@@ -240,18 +241,18 @@ fn empty_servers(servers: &[&str]) -> ObservationsByServer {
         };
         ((*name).to_owned(), Ok(observed))
     };
-    servers.iter().map(seen).collect()
+    servers.iter().map(observation).collect()
 }
 
-/// Servers whose members run.
+/// Builds observations of servers that each have a running member.
 fn running_servers(servers: &[&str]) -> ObservationsByServer {
     let mut all = empty_servers(servers);
-    for (name, seen) in &mut all {
-        if let Ok(seen) = seen {
-            seen.member_is_running = true;
-            seen.contents.member_data_dir = Some("/var/lib/etcd/main".to_owned());
-            seen.contents.cluster_token = Some("t".to_owned());
-            seen.machine.member_name = Some(name.clone());
+    for (name, observation) in &mut all {
+        if let Ok(observation) = observation {
+            observation.member_is_running = true;
+            observation.contents.member_data_dir = Some("/var/lib/etcd/main".to_owned());
+            observation.contents.cluster_token = Some("t".to_owned());
+            observation.machine.member_name = Some(name.clone());
         }
     }
     all
@@ -259,7 +260,8 @@ fn running_servers(servers: &[&str]) -> ObservationsByServer {
 
 const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// Seen with a network cut off while addresses moved: no server dialled the others where they were, as one server's view was not known.
+/// If a network is cut off while addresses change, the reachable servers must still get their views. Otherwise no
+/// server would dial the others at their new addresses.
 #[tokio::test]
 async fn an_unreachable_server_does_not_block_writing_the_other_views() {
     let mut backend = FakeBackend {
@@ -279,7 +281,7 @@ async fn an_unreachable_server_does_not_block_writing_the_other_views() {
         .await;
     assert!(done.unreachable_servers.keys().eq(["b1"]) && done.failed_writes.keys().eq(["c1"]));
     assert_eq!(backend.calls(), ["write views"], "nothing else is to be known");
-    // To found it takes all of them.
+    // A bootstrap needs all of them.
     backend.fleet.desired_servers = empty_servers(&ALL_SERVERS);
     let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
     assert!(done.unreachable_servers.is_empty() && done.failed_writes.keys().eq(["b1", "c1"]));
@@ -308,7 +310,7 @@ async fn permits_are_written_only_after_observation_and_preflight() {
     );
     assert!(done.wrote_to_servers && done.bootstrap_snapshot.is_some() && done.error.is_none());
     assert_eq!(done.initial_members, Some(name_set(&ALL_SERVERS)));
-    // A server that has no snapshot would found an empty cluster.
+    // A server that has no snapshot would bootstrap an empty cluster.
     backend
         .failed_snapshot_uploads
         .insert("b1".to_owned(), "its disk is full".to_owned());
@@ -322,7 +324,7 @@ async fn permits_are_written_only_after_observation_and_preflight() {
     assert!(matches!(done.error, Some(ReconcileClusterError::SnapshotUnusable(_))));
 }
 
-/// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
+/// Any one of the refusals in this test prevents all writes, and the preflight's listeners are stopped.
 #[tokio::test]
 async fn a_refused_change_writes_nothing_to_the_servers() {
     let refused = async |backend: &FakeBackend, change: &ClusterChange| {
@@ -345,24 +347,24 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
         is_bootstrapped: Some(true),
         ..FakeBackend::default()
     };
-    let mut unreached = empty_servers(&ALL_SERVERS);
-    unreached.insert("b1".to_owned(), Err("no route".to_owned()));
-    let obstacle = refused(&on(unreached), &cluster_change(&ALL_SERVERS, None)).await;
-    assert!(matches!(obstacle, ReconcileClusterError::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
+    let mut unreachable = empty_servers(&ALL_SERVERS);
+    unreachable.insert("b1".to_owned(), Err("no route".to_owned()));
+    let error = refused(&on(unreachable), &cluster_change(&ALL_SERVERS, None)).await;
+    assert!(matches!(error, ReconcileClusterError::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
 
     let mut swapped = running_servers(&ALL_SERVERS);
     let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
     swapped.extend([("a1".to_owned(), b1), ("b1".to_owned(), a1)]);
     let mut moved = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
     moved.new_or_moved_servers = name_set(&["a1", "b1"]);
-    let obstacle = refused(&on(swapped), &moved).await;
-    assert!(matches!(obstacle, ReconcileClusterError::WrongServerLocations(wrong) if wrong.keys().eq(["a1", "b1"])));
+    let error = refused(&on(swapped), &moved).await;
+    assert!(matches!(error, ReconcileClusterError::WrongServerLocations(wrong) if wrong.keys().eq(["a1", "b1"])));
 
     let mut answered = on(running_servers(&ALL_SERVERS));
     let other = LocationError::OtherMemberResponds(private_ip(1), "b1".to_owned());
     answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
-    let obstacle = refused(&answered, &moved).await;
-    assert!(matches!(obstacle, ReconcileClusterError::WrongServerLocations(_)));
+    let error = refused(&answered, &moved).await;
+    assert!(matches!(error, ReconcileClusterError::WrongServerLocations(_)));
 
     let mut port = on(running_servers(&["a1", "b1"]));
     port.fleet.desired_servers.extend(empty_servers(&["c1"]));
@@ -371,18 +373,18 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
         ..preflight::ServerMeasurements::default()
     };
     port.preflight_measurements.servers.insert("c1".to_owned(), taken);
-    let obstacle = refused(&port, &cluster_change(&ALL_SERVERS, Some(&["a1", "b1"]))).await;
-    assert!(matches!(obstacle, ReconcileClusterError::PreflightFailed));
+    let error = refused(&port, &cluster_change(&ALL_SERVERS, Some(&["a1", "b1"]))).await;
+    assert!(matches!(error, ReconcileClusterError::PreflightFailed));
     assert!(port.calls().contains(&"preflight c1".to_owned()));
 
     let mut listed = on(running_servers(&["a1", "b1"]));
     listed.fleet.removed_servers = empty_servers(&["c1"]);
     listed.member_ids = Some(BTreeMap::from([("c1".to_owned(), 3)]));
-    let obstacle = refused(&listed, &cluster_change(&["a1", "b1"], Some(&ALL_SERVERS))).await;
-    assert!(matches!(obstacle, ReconcileClusterError::ServerRemovalRefused(refused) if refused.keys().eq(["c1"])));
+    let error = refused(&listed, &cluster_change(&["a1", "b1"], Some(&ALL_SERVERS))).await;
+    assert!(matches!(error, ReconcileClusterError::ServerRemovalRefused(refused) if refused.keys().eq(["c1"])));
 }
 
-/// A leftover member is cleared only under the lock, after the member list is read again.
+/// A leftover member is cleaned up only under the lock, after the member list is read again.
 #[tokio::test]
 async fn a_removed_server_is_cleaned_up_after_the_views_are_written() {
     let mut backend = FakeBackend {
@@ -441,36 +443,36 @@ async fn an_interrupted_bootstrap_is_resumed() {
     assert!(backend.reconcile_cluster(&again).await.is_bootstrapped);
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().unwrap().clear();
-    for seen in backend.fleet.desired_servers.values_mut().flatten() {
-        seen.contents.cluster_token = Some("t".to_owned());
+    for observation in backend.fleet.desired_servers.values_mut().flatten() {
+        observation.contents.cluster_token = Some("t".to_owned());
     }
     let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
     assert!(done.bootstrap_snapshot.is_some());
-    // The right to found is there still.
-    for seen in backend.fleet.desired_servers.values_mut().flatten() {
-        seen.contents.has_bootstrap_permit = true;
+    // The bootstrap permit is still there.
+    for observation in backend.fleet.desired_servers.values_mut().flatten() {
+        observation.contents.has_bootstrap_permit = true;
     }
     backend.calls = Mutex::default();
     backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "write views"]);
 }
 
-/// A server that does not answer may have a member with a vote.
+/// No new permits are issued while a server is unreachable, since that server may have a voting member.
 #[tokio::test]
 async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
-    let unreached = || Err("no route".to_owned());
+    let unreachable = || Err("no route".to_owned());
     let mut desired_servers = running_servers(&["a1"]);
     desired_servers.extend(empty_servers(&["b1"]));
-    desired_servers.insert("c1".to_owned(), unreached());
-    if let Some(Ok(seen)) = desired_servers.get_mut("b1") {
-        seen.contents.has_bootstrap_permit = true;
+    desired_servers.insert("c1".to_owned(), unreachable());
+    if let Some(Ok(observation)) = desired_servers.get_mut("b1") {
+        observation.contents.has_bootstrap_permit = true;
     }
     let backend = FakeBackend {
         fleet: ObservedFleet {
             k3s_servers: BTreeMap::new(),
             desired_servers,
-            removed_servers: BTreeMap::from([("d1".to_owned(), unreached())]),
+            removed_servers: BTreeMap::from([("d1".to_owned(), unreachable())]),
         },
         ..FakeBackend::default()
     };
@@ -514,10 +516,10 @@ async fn a_k3s_member_address_does_not_change_without_a_quorum() {
 async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
     const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
     let machine = |name: &str, has_data: bool| {
-        let mut seen = ObservedClusterServer::default();
-        seen.contents.member_data_dir = has_data.then(|| "data".to_owned());
-        seen.machine.member_name = has_data.then(|| name.to_owned());
-        (name.to_owned(), Ok(seen))
+        let mut observation = ObservedClusterServer::default();
+        observation.contents.member_data_dir = has_data.then(|| "data".to_owned());
+        observation.machine.member_name = has_data.then(|| name.to_owned());
+        (name.to_owned(), Ok(observation))
     };
     let is_refused = async |relocated: &[&str], intact: &[&str]| {
         let mut servers = FakeBackend {
@@ -531,9 +533,9 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
             servers_with_new_ssh_address: name_set(relocated),
             ..cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS))
         };
-        let obstacle = servers.reconcile_cluster(&change).await.error;
-        assert_eq!(obstacle.is_none(), servers.has_written());
-        matches!(obstacle, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == name_set(intact))
+        let error = servers.reconcile_cluster(&change).await.error;
+        assert_eq!(error.is_none(), servers.has_written());
+        matches!(error, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == name_set(intact))
     };
     assert!(is_refused(&["a1", "b1"], &["a1", "b1"]).await);
     assert!(is_refused(&["a1", "b1"], &["b1"]).await);

@@ -11,17 +11,19 @@ use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::reconcile::session::Session;
 
-/// Performs the steps of a defragmentation. It decides nothing.
+/// Performs the steps of a defragmentation, and makes no decisions.
 #[async_trait]
 pub trait Backend: EtcdAdmin {
-    /// The members of the list, and the leader's ID.
+    /// Returns the members in the survey's member list, and the leader's ID.
     fn members_and_leader(&self, survey: &Self::Survey) -> (Vec<SurveyedMember>, u64);
     fn leader_preference(&self) -> LeaderPreference {
         LeaderPreference::default()
     }
-    /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
+    /// Transfers the leadership to the member `id`. A failure is ignored: clients then wait while the leader is
+    /// defragmented.
     async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
-    /// The member's server, the bytes in use in its database, and those that are free on its disk. `None` if they are not known.
+    /// Returns the name of the member's server, the bytes in use in its database, and the free bytes on its disk, or
+    /// `None` if they are unknown.
     async fn disk_usage(&self, _survey: &Self::Survey, _id: u64) -> Option<(String, u64, u64)> {
         None
     }
@@ -29,9 +31,11 @@ pub trait Backend: EtcdAdmin {
     async fn defragment(&self, survey: &Self::Survey, id: u64) -> Result<u64, Self::Error>;
 }
 
-/// Defragments the members of these servers one at a time, the leader last. Returns the bytes that each one has freed.
+/// Defragments the members of these servers one at a time, the leader last. Returns the number of bytes that each
+/// member has freed.
 ///
 /// # Errors
+///
 /// [`MaintenanceError`].
 pub async fn defragment<B: Backend>(
     backend: &B,

@@ -1,4 +1,5 @@
-//! Restarts members on request. The rules are those of a change that restarts them: [`next_step`] decides.
+//! Restarts members on request. The rules are the same as for a restart after a configuration change: [`next_step`]
+//! decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,36 +18,39 @@ use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnection
 use crate::core::reconcile::ports::{DataComparison, Fleet, compare_data_once};
 use crate::core::reconcile::session::Session;
 
-/// How often to look again at a cluster that does not allow the restart yet.
+/// How often to survey a cluster again while it does not allow the restart.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How often to look whether the member is back.
+/// How often to check whether a restarted member is healthy again.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a member may stay away before the peer ports are tried, and between two tries. After a reboot a network may come up late.
+/// How long a restarted member may be unavailable before the peer ports are tested, and the time between two tests.
+/// After a reboot, a network may come up late.
 const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Performs the steps of a restart. It decides nothing.
+/// Performs the steps of a rolling restart, and makes no decisions.
 #[async_trait]
 pub trait Backend: Fleet {
-    /// Why a restarted member does not count as back yet.
+    /// Why a restarted member does not count as healthy yet.
     type NotReadyReason: Send;
 
-    /// The number of all servers of the cluster.
+    /// Returns the total number of servers in the cluster.
     fn server_count(&self) -> usize;
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// Whether the member has caught up, and is connected both ways with all that answered `before`.
+    /// Returns `Ok` if the restarted member has caught up, and is connected in both directions with all members that
+    /// responded in the survey `before`.
     async fn check_ready_after_restart(&self, server: &str, before: &Self::Survey) -> Result<(), Self::NotReadyReason>;
-    /// An error if a peer port is closed between the member and those that answered `before`.
+    /// Fails if a peer port is closed between the restarted member and a member that responded before the restart.
     async fn check_peer_ports(&self, _server: &str, _before: &Self::Survey) -> Result<(), Self::Error> {
         Ok(())
     }
-    /// Reports that the member is back.
+    /// Reports that the member on `server` is healthy again, and how long its restart took.
     fn report_restarted(&self, server: &str, after: Duration);
-    /// The error for a member that is not back in time.
+    /// Builds the error for a restarted member that did not become healthy before the deadline.
     fn restart_timeout_error(&self, server: &str, last: Self::NotReadyReason) -> Self::Error;
 }
 
-/// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is restarted.
+/// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is
+/// restarted.
 ///
 /// # Errors
 /// [`MaintenanceError`].
@@ -78,7 +82,8 @@ async fn next_server_to_restart<B: Backend>(
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
 }
 
-/// Returns `false` if the member has just become the leader, so that the others come first.
+/// Restarts the member on `server` as soon as the cluster allows it, and returns `true`. Returns `false` without a
+/// restart if the member has just become the leader, so that the other members restart first.
 async fn restart_one<B: Backend>(
     backend: &B,
     session: &Session,
@@ -86,7 +91,7 @@ async fn restart_one<B: Backend>(
     others_await_restart: bool,
     limits: &CallLimits,
 ) -> Result<bool, MaintenanceError<B::Error>> {
-    let patience = limits.deadline.min(Instant::now() + HEALTH_TIMEOUT);
+    let wait = limits.deadline.min(Instant::now() + HEALTH_TIMEOUT);
     let mut waited = StaleConnectionTimer::start();
     let mut memory = RunMemory {
         others_await_restart,
@@ -114,7 +119,7 @@ async fn restart_one<B: Backend>(
                 backend.move_leader(&survey).await;
                 Ok(None)
             }
-            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < patience => Ok(None),
+            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < wait => Ok(None),
             Step::Refuse(refusal) => Err(refused(refusal)),
             _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
@@ -127,9 +132,9 @@ async fn restart_one<B: Backend>(
     }
 }
 
-/// The next step of a member that must restart although its files are up to date.
+/// Decides the next step for a member that is to be restarted although its files are up to date.
 fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
-    // A member that does not answer counts with the version of the others.
+    // A member that does not respond is assumed to run the version of the others.
     let minor = list.own_entry().and_then(|own| own.minor_version);
     let desired = DesiredMember {
         minor_version: minor.unwrap_or_else(|| list.minor_version_range().map_or(0, |(_, newest)| newest)),
@@ -149,7 +154,8 @@ fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut RunMemory
     )
 }
 
-/// The turn lasts until the member is back: only then may the next one restart.
+/// Restarts the member, and waits until it is healthy again. The caller holds the turn throughout, because only then
+/// may the next member restart.
 async fn restart_and_wait<B: Backend>(
     backend: &B,
     server: &str,
@@ -161,15 +167,15 @@ async fn restart_and_wait<B: Backend>(
         .restart(server, survey)
         .await
         .map_err(MaintenanceError::StepFailed)?;
-    let mut dialled = Instant::now();
+    let mut dialed = Instant::now();
     while let Err(last) = backend.check_ready_after_restart(server, survey).await {
         let is_over = limits.time_remaining().is_zero();
-        if is_over || dialled.elapsed() >= PORT_CHECK_INTERVAL {
+        if is_over || dialed.elapsed() >= PORT_CHECK_INTERVAL {
             backend
                 .check_peer_ports(server, survey)
                 .await
                 .map_err(MaintenanceError::StepFailed)?;
-            dialled = Instant::now();
+            dialed = Instant::now();
         }
         if is_over {
             return Err(MaintenanceError::StepFailed(

@@ -1,4 +1,4 @@
-//! The trait that performs the steps of bringing a member up.
+//! The trait that performs the steps of reconciling a member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,94 +12,107 @@ use crate::core::reconcile::ports::{Fleet, RemoveMember};
 
 /// The result of checking the connections between members.
 pub enum PeerConnectivity<V, L> {
-    /// Every directed pair is connected.
+    /// Every member is connected to every other member, in both directions.
     Connected(V),
-    /// Some are not, or it could not be seen.
+    /// Some connections between members are missing, or could not be checked.
     Missing(L),
 }
 
-/// Performs the steps that every kind of member has. It decides nothing.
+/// Performs the steps that etcd and k3s members have in common. Implementations do the I/O and make no decisions.
 #[async_trait]
 pub trait Backend: RemoveMember + Fleet {
     /// The observed state of the member's server.
     type ServerObservation: Send + Sync;
     type Status: Send + Sync;
-    /// Why the member does not answer as one of a cluster with a leader.
+    /// Why the member does not respond as part of a cluster that has a leader.
     type NotReadyReason: Send;
     /// The result of a successful check of the connections between members.
     type Verification: Send;
-    /// The connections that such a check found missing.
+    /// The connections between members that a check found missing.
     type MissingConnections: Send;
 
-    /// Looks at the member's server. Changes nothing.
+    /// Observes the member's server without changing anything.
     async fn observe(&self) -> Result<Self::ServerObservation, Self::Error>;
-    /// The same for the decision.
-    fn decision_input(&self, seen: &Self::ServerObservation) -> ObservedMember;
-    /// The object of Terraform's that the member belongs to.
-    fn owning_object(&self, seen: &Self::ServerObservation) -> Option<TerraformObjectId>;
-    /// Writes down on its server that the member belongs to the object that Terraform creates or changes. `now`: the one that it belongs to.
-    /// Returns whether it belonged to another one, or to none.
+    /// Converts the backend's observation of the server into the form that the decision code takes.
+    fn decision_input(&self, observation: &Self::ServerObservation) -> ObservedMember;
+    /// Returns the Terraform object that owns the member according to its server, if any.
+    fn owning_object(&self, observation: &Self::ServerObservation) -> Option<TerraformObjectId>;
+    /// Records on the member's server that the Terraform object being created or updated owns the member. `now` is the
+    /// current owner. Returns `true` if the member had another owner, or none.
     async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, Self::Error>;
-    /// Has the cluster know the same, for a time when the member's server can't be asked. Without a quorum it can't.
+    /// Records the member's owner in the cluster too, for times when the member's server is unreachable. This has no
+    /// effect without a quorum.
     async fn record_owner_in_cluster(&self, status: Option<&Self::Status>);
-    /// Gives the member back to the object that it belonged to before. Terraform keeps that one if a create fails.
+    /// Gives the member back to the Terraform object that owned it earlier, since Terraform keeps that object if a
+    /// create fails.
     async fn restore_owner(&self, before: Option<&TerraformObjectId>);
-    /// Whether Terraform asked to stop in the middle of a step, and left the member running.
+    /// Whether `error` means that Terraform interrupted a step and that the member was left running.
     fn was_interrupted_while_running(&self, error: &Self::Error) -> bool;
 
-    /// Which peer URLs it has of this member.
+    /// Returns how the member's peer URLs in the surveyed member list compare with the desired one.
     fn listed_peer_urls(&self, survey: &Self::Survey) -> ListedPeerUrls;
-    /// The ID that the data of a member has that does not run, if it can be read.
-    fn member_id_in_data(&self, seen: &Self::ServerObservation) -> Option<u64>;
-    /// Whether the member's data is another server's member's, or another server runs with it.
-    fn detect_copied_data(&self, seen: &Self::ServerObservation, survey: Option<&Self::Survey>) -> Option<DataDamage>;
+    /// Returns the member ID stored in the data of a stopped member, or `None` if it can't be read.
+    fn member_id_in_data(&self, observation: &Self::ServerObservation) -> Option<u64>;
+    /// Returns the problem if this server has the data of another server's member, or if another server runs with this
+    /// member's data.
+    fn detect_copied_data(
+        &self,
+        observation: &Self::ServerObservation,
+        survey: Option<&Self::Survey>,
+    ) -> Option<DataDamage>;
 
-    /// The error for a server that still differs after the files were written again and again.
-    fn persistent_drift_error(&self, seen: &Self::ServerObservation) -> Self::Error;
-    /// Brings all files into place, and starts the member so.
+    /// Builds the error for a server that still differs from the desired state after its files were written several
+    /// times.
+    fn persistent_drift_error(&self, observation: &Self::ServerObservation) -> Self::Error;
+    /// Writes all of the member's files, and starts the member as `start` specifies. Returns the new observation of the
+    /// server.
     async fn install_and_start(
         &self,
-        seen: &Self::ServerObservation,
+        observation: &Self::ServerObservation,
         start: StartMode,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::ServerObservation, Self::Error>;
-    /// Whether another listed member answers with other members than the survey has. Asked only before [`StartMode::Join`].
+    /// Whether another listed member reports a member list that differs from the survey's. The loop calls this only
+    /// before [`StartMode::Join`].
     async fn is_any_member_list_stale(&self, _survey: &Self::Survey) -> bool {
         false
     }
-    /// Stops the member, and sets its data aside.
+    /// Stops the member, and moves its data aside.
     async fn move_data_aside(&self) -> Result<(), Self::Error>;
 
-    /// Asks for a learner's promotion until the member list has it as a voter.
+    /// Requests the promotion of a learner, and retries until the member list shows it as a voter.
     async fn promote_to_voter(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
 
-    /// Asks the member for itself. With `caught_up`, a voter has to have applied all that the cluster has committed.
+    /// Queries the member's own status. The inner error says why the member is not ready. If `caught_up` is true, a
+    /// voter is ready only once it has applied everything that the cluster has committed.
     async fn query_status(&self, caught_up: bool) -> Result<Result<Self::Status, Self::NotReadyReason>, Self::Error>;
-    /// The same for the decision.
+    /// Extracts from the member's status what the decision code needs: whether the member is a voter or a learner.
     fn reported_role(&self, status: &Self::Status) -> ReportedRole;
-    /// Whether it answers as another server's member.
+    /// Returns the problem if the member's status shows the identity of another server's member.
     async fn detect_wrong_identity(&self, status: &Self::Status) -> Option<DataDamage>;
     async fn is_running(&self) -> Result<bool, Self::Error>;
-    /// Whether the member's process has ended because its log lacks entries that it had acknowledged. Asked only about data from another machine.
+    /// Whether the member's process exited because its log lacks entries that it had acknowledged. The loop calls this
+    /// only for data that came from another machine.
     async fn exited_with_stale_log(&self) -> bool {
         false
     }
-    /// Whether so many voters can't start that no quorum can come about. This run may still repair the members of `mending`.
-    async fn is_quorum_blocked(&self, _mending: &BTreeSet<String>) -> bool {
+    /// Whether so many voters are unable to start that no quorum is possible. `repairable` names the members that this
+    /// run may still repair.
+    async fn is_quorum_blocked(&self, _repairable: &BTreeSet<String>) -> bool {
         false
     }
-    /// The member's process has ended while the run waited for it.
+    /// Builds the error for a member whose process exited while the loop was waiting for it.
     async fn exited_error(&self) -> Self::Error;
-    /// The member did not answer for so long.
+    /// Builds the error for a member that did not respond within the time `waited`.
     async fn no_response_error(&self, waited: Duration, last: Self::NotReadyReason) -> Self::Error;
 
-    /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included. `last`: the connections that the
-    /// previous check found missing.
+    /// Checks whether each member in `scope`, and this member, reaches all the others. `last` has the connections that
+    /// the previous check found missing.
     async fn check_peer_connections(
         &self,
         scope: Option<&BTreeSet<String>>,
         last: Option<Self::MissingConnections>,
     ) -> Result<PeerConnectivity<Self::Verification, Self::MissingConnections>, Self::Error>;
-    /// The members did not connect for so long.
+    /// Builds the error for members that did not connect to each other within the time `waited`.
     async fn not_connected_error(&self, waited: Duration, last: Self::MissingConnections) -> Self::Error;
 }

@@ -1,4 +1,4 @@
-//! The operations of etcd as a service of its own.
+//! The operations that are specific to standalone etcd, as opposed to k3s.
 
 use std::sync::Arc;
 
@@ -17,65 +17,80 @@ use crate::core::membership::quorum;
 use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT};
 use crate::core::reconcile::session::Session;
 
-/// Performs the operations. It decides nothing.
+/// Performs the operations that are specific to standalone etcd. Implementations do the I/O and make no decisions.
 #[async_trait]
 pub trait Backend: super::Backend {
-    /// Brings the program that a restart needs, if it is not there. Returns what is there then.
+    /// Puts the etcd binary that a restart needs on the server, if it is missing. Returns the new observation of the
+    /// server, or `None` if there was nothing to do.
     async fn fetch_binary(
         &self,
-        seen: &Self::ServerObservation,
+        observation: &Self::ServerObservation,
     ) -> Result<Option<Self::ServerObservation>, Self::Error>;
-    /// Whether the member's log holds entries that the wanted version can't read.
-    async fn has_unreadable_log_entries(&self, seen: &Self::ServerObservation) -> Result<bool, Self::Error>;
-    /// The minor version that the member runs, or ran last. It has to be known also if the member does not answer.
-    async fn current_minor_version(&self, seen: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
-    /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
+    /// Whether the member's log holds entries that the desired etcd version can't read.
+    async fn has_unreadable_log_entries(&self, observation: &Self::ServerObservation) -> Result<bool, Self::Error>;
+    /// Returns the minor version of etcd that the member runs, or ran last. Implementations must find it even if the
+    /// member does not respond.
+    async fn current_minor_version(&self, observation: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
+    /// Queries the versions of all members. For a downgrade, `from` is the minor version that this member is downgraded
+    /// from.
     async fn query_versions(&self, from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
-    /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
+    /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
+    /// in progress.
     async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
-    /// Asks other machines about the member whose data the server has.
+    /// Queries other machines about the member whose data is on this server.
     async fn query_data_ownership(
         &self,
-        seen: &Self::ServerObservation,
+        observation: &Self::ServerObservation,
         survey: Option<&Self::Survey>,
     ) -> Result<OwnershipEvidence, Self::Error>;
-    /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
-    async fn write_cluster_token(&self, seen: &Self::ServerObservation, has_quorum: bool) -> Result<(), Self::Error>;
-    async fn renew_certificates(&self, seen: &Self::ServerObservation) -> Result<Self::ServerObservation, Self::Error>;
-    /// Stops the member, and leaves everything of it where it is.
+    /// Makes the member's system user the owner of the data, and writes the cluster's token. `has_quorum` is true if a
+    /// quorum has confirmed the IDs in the data.
+    async fn write_cluster_token(
+        &self,
+        observation: &Self::ServerObservation,
+        has_quorum: bool,
+    ) -> Result<(), Self::Error>;
+    async fn renew_certificates(
+        &self,
+        observation: &Self::ServerObservation,
+    ) -> Result<Self::ServerObservation, Self::Error>;
+    /// Stops the member, and leaves its data and files in place.
     async fn stop(&self) -> Result<(), Self::Error>;
-    /// Has the member connect to its peers where they are now.
+    /// Makes the member reconnect to its peers at their current addresses.
     async fn redial_moved_peers(&self) -> Result<(), Self::Error>;
-    /// Stops the member's foreign service, and starts the member with the same data.
+    /// Stops the service that ran the member before its adoption, and starts the provider's service with the same data.
     async fn adopt_from_foreign_service(
         &self,
-        seen: &Self::ServerObservation,
+        observation: &Self::ServerObservation,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::ServerObservation, Self::Error>;
-    /// Returns the member to its foreign service. `Ok` has the error that says so. Fails if its peer URL may have changed.
-    async fn revert_adoption(&self, seen: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
-    /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
+    /// Returns the member to the service that ran it before the adoption. `Ok` holds the error that reports the failed
+    /// adoption to the user. Fails if the member's peer URL may have changed already.
+    async fn revert_adoption(&self, observation: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
+    /// Changes the member's peer URL to the one with its host name, if the other members can connect to it by that
+    /// name. Returns whether the URL changed.
     async fn set_stable_peer_url(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
-    /// Gives the member the peer URLs again that it had in `survey`.
+    /// Restores the peer URLs that the member had in `survey`.
     async fn restore_peer_urls(&self, survey: &Self::Survey);
-    /// Writes down that the member was adopted.
+    /// Records on the server that the member's adoption is complete.
     async fn finish_adoption(&self) -> Result<(), Self::Error>;
     /// The servers of the healthy members that refuse a connection from this server to their peer port.
     async fn peers_refusing_connection(&self, survey: &Self::Survey) -> Vec<String>;
-    /// Whether this member refuses such a connection from a server that has no healthy member.
+    /// Whether this member refuses connections to its peer port from a server that has no healthy member.
     async fn refuses_joining_servers(&self, survey: &Self::Survey) -> bool;
     /// Adds the member as a learner, and waits until the others can resolve its name.
     async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// Adds the wanted peer URL to those that the member list has of this member.
+    /// Adds the desired peer URL to the member's entry in the member list, and keeps the existing URLs.
     async fn add_peer_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// Makes the wanted peer URL the only one.
+    /// Makes the desired peer URL the only one in the member's entry in the member list.
     async fn remove_old_peer_urls(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
 }
 
-/// Brings an etcd member up.
+/// Creates or updates an etcd member until it matches its desired state.
 ///
 /// # Errors
-/// [`ReconcileMemberError`]; another try continues from there.
+///
+/// [`ReconcileMemberError`]. Another attempt continues where this one stopped.
 pub async fn reconcile_member<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
@@ -186,7 +201,7 @@ impl<B: Backend> MemberKind<B> for EtcdMemberKind {
             Operation::CountStartedInitialMembers => {
                 let started = backend.count_started_initial_members().await;
                 run.run_memory.initial_members_started = Some(started);
-                // A member that came back may be in a cluster that has few of its founders left.
+                // A member that came back may be in a cluster that has few of its initial members left.
                 if started < quorum(run.desired.member.initial_member_count)
                     && let Ok(status) = backend.query_status(run.run_memory.accepted_moved_data).await?
                 {
@@ -199,14 +214,15 @@ impl<B: Backend> MemberKind<B> for EtcdMemberKind {
 }
 
 impl<B: Backend> MemberReconciler<'_, B> {
-    /// The observed state. The program for a restart is brought before this member takes its turn.
+    /// Returns the observed state for the next decision. If the member needs a restart, this first fetches its binary,
+    /// so that the download happens before the member takes its turn.
     async fn prepare_decision_input(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {
         let mut observed = self.backend.decision_input(&self.observation);
         let restarts = observed.restart_needed && observed.service == MemberServiceState::Running;
         if restarts || observed.adoption == Some(AdoptionStage::ForeignServiceRunning) {
             self.announce_restart();
-            if let Some(seen) = self.backend.fetch_binary(&self.observation).await? {
-                self.observation = seen;
+            if let Some(observation) = self.backend.fetch_binary(&self.observation).await? {
+                self.observation = observation;
                 observed = self.backend.decision_input(&self.observation);
             }
         } else if observed.last_minor_version.is_none() {
@@ -217,20 +233,22 @@ impl<B: Backend> MemberReconciler<'_, B> {
         if observed.adoption.is_some() {
             self.run_memory.has_unreadable_log_entries = Some(false);
         } else if self.run_memory.has_unreadable_log_entries.is_none() {
-            let (wanted, present) = (
+            let (desired, present) = (
                 self.desired.member.minor_version,
                 self.backend.current_minor_version(&self.observation).await?,
             );
             // A member that has just been started may have no process yet.
             let present = present.or(self.run_memory.previous_minor_version);
-            self.run_memory.previous_minor_version = present.filter(|present| present.abs_diff(wanted) == 1);
+            self.run_memory.previous_minor_version = present.filter(|present| present.abs_diff(desired) == 1);
             self.run_memory.has_unreadable_log_entries =
                 Some(self.backend.has_unreadable_log_entries(&self.observation).await?);
         }
         Ok(observed)
     }
 
-    /// Only a connection shows whether a join needs a wider listener: behind a NAT, the private address is enough.
+    /// Tests the peer ports if `step` adds a learner or waits for a join, and records the servers that refuse the
+    /// connection. Only a real connection shows whether a member has to listen on more addresses: behind a NAT, the
+    /// private address is enough.
     async fn probe_peer_ports_for_join(&mut self, step: &Step) {
         let Some(survey) = &self.survey else { return };
         self.run_memory.servers_refusing_connections = match step {
@@ -244,7 +262,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
         };
     }
 
-    /// A running member is asked under the lock. A stopped one may start without its turn.
+    /// Queries the members' versions if this member changes its minor version. For a running member the query waits
+    /// until the cluster was surveyed under the lock. For a stopped member it happens at once, since that member may
+    /// start without its turn.
     async fn refresh_member_versions(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let is_due = self.run_memory.cluster.is_some()
             || self.backend.decision_input(&self.observation).service != MemberServiceState::Running;
@@ -259,16 +279,18 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// Closing the old connections ends the quorum if the new paths don't work, as when the preflight is switched off.
+    /// Makes the member reconnect to its peers at their new addresses, and fails if the cluster had a quorum and does
+    /// not regain it. Closing the old connections breaks the quorum if the new paths don't work, which can happen when
+    /// the preflight is switched off.
     async fn redial_moved_peers(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, seen) = (self.backend, &self.session.observations);
-        if !seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
-            seen.record_quorum_before_rerouting();
+        let (backend, observation) = (self.backend, &self.session.observations);
+        if !observation.had_quorum_before_rerouting() && backend.survey(None).await?.is_some() {
+            observation.record_quorum_before_rerouting();
         }
         backend.redial_moved_peers().await?;
         self.run_memory.redialed_moved_peers = true;
         let until = Instant::now() + HEALTH_TIMEOUT.min(self.limits.time_remaining());
-        while seen.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
+        while observation.had_quorum_before_rerouting() && backend.survey(None).await?.is_none() {
             if Instant::now() >= until {
                 return Err(ReconcileMemberError::Refused(
                     MemberRefusal::QuorumLostAtNewAddresses,
@@ -291,8 +313,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.end_turn().await;
         let before = backend.decision_input(&self.observation);
-        if let Some(seen) = backend.fetch_binary(&self.observation).await? {
-            self.observation = seen;
+        if let Some(observation) = backend.fetch_binary(&self.observation).await? {
+            self.observation = observation;
         }
         backend.write_cluster_token(&self.observation, has_quorum).await?;
         self.observation = backend.observe().await?;
@@ -306,7 +328,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
+    /// Surveys the cluster without taking the turn, if the next step does not need the turn. Returns `true` if that
+    /// survey is sufficient and was recorded.
     async fn try_survey_without_turn(
         &mut self,
         observed: &ObservedMember,
@@ -324,7 +347,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(true)
     }
 
-    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
+    /// Completes an adoption by changing the member's peer URL to the one with its host name. If the other members
+    /// don't connect to it by that name, the previous URL is restored.
     async fn set_stable_peer_url(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.take_turn_and_survey().await?;
         if self.backend.decision_input(&self.observation).adoption == Some(AdoptionStage::HandoverBegun) {
@@ -338,10 +362,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
             return Err(ReconcileMemberError::Refused(MemberRefusal::RunningButNotListed, None));
         }
         if self.backend.set_stable_peer_url(&survey).await?
-            && let Err(obstacle) = self.verify_peer_connections(false).await
+            && let Err(error) = self.verify_peer_connections(false).await
         {
             self.backend.restore_peer_urls(&survey).await;
-            return Err(obstacle);
+            return Err(error);
         }
         self.backend.finish_adoption().await?;
         self.observation = self.backend.observe().await?;

@@ -1,4 +1,4 @@
-//! The operations of k3s.
+//! The operations that are specific to k3s.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,56 +17,59 @@ use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::ports::EtcdAdmin;
 use crate::core::reconcile::session::Session;
 
-/// All servers of a cluster, by their names.
+/// The observed state of all servers of a k3s cluster, by server name.
 pub struct ObservedFleet {
-    /// Their data and permits.
+    /// The data and permits on each server.
     pub servers: BTreeMap<String, ObservedServer>,
-    /// The options that all must share, as each has them.
+    /// Each server's values of the options that must be the same on all servers.
     pub shared_options: BTreeMap<String, SharedOptions>,
 }
 
-/// The scripts on other servers that only k3s needs.
+/// The operations on the cluster's other servers that only k3s needs.
 #[async_trait]
 pub trait K3sFleet: EtcdAdmin {
     async fn observe_all_servers(&self) -> ObservedFleet;
-    /// The other servers that were reached and have k3s.
+    /// Returns the state of each other server that is reachable and has k3s installed.
     async fn observe_other_servers(&self) -> Vec<OtherServerState>;
-    /// Removes the founding permit from a server. Returns whether it was still there.
+    /// Removes the bootstrap permit from the server `holder`. Returns whether the permit was still there.
     async fn take_bootstrap_permit(&self, holder: &str) -> Result<bool, Self::Error>;
 }
 
-/// Performs the operations. It decides nothing.
+/// Performs the operations that are specific to k3s. Implementations do the I/O and make no decisions.
 #[async_trait]
 pub trait Backend: super::Backend + K3sFleet {
-    /// The number of servers with etcd in them. 0 with a `datastore`.
+    /// Returns the number of k3s servers that run embedded etcd, which is 0 with an external `datastore`.
     fn etcd_member_count(&self) -> usize;
     /// The desired values of the options that all servers must share.
     fn desired_shared_options(&self) -> SharedOptions;
-    /// Whether the server has other values of these options than the desired ones.
+    /// Whether the server's current values of the options that all servers must share differ from the desired ones.
     fn changes_shared_options(&self, _seen: &Self::ServerObservation) -> bool {
         false
     }
-    /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
+    /// Puts the k3s binary and the token on the server, and then observes the server. This is slow, and does not need
+    /// the turn.
     async fn fetch_binary_and_token(
         &self,
-        seen: &Self::ServerObservation,
+        observation: &Self::ServerObservation,
     ) -> Result<Self::ServerObservation, Self::Error>;
-    /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
-    async fn check_skew_and_reset_password(&self, seen: &Self::ServerObservation) -> Result<(), Self::Error>;
+    /// Fails if the desired k3s version is too far from that of a running server. Also deletes the node password of a
+    /// previous machine with this server's name.
+    async fn check_skew_and_reset_password(&self, observation: &Self::ServerObservation) -> Result<(), Self::Error>;
     /// The reason why the member list lacks this server, if it does.
     fn unlisted_reason(&self, survey: &Self::Survey) -> UnlistedReason;
-    /// Whether the last survey found a quorum, and no member list that most members confirm.
+    /// Whether the last survey found a quorum, but no member list that a majority of the members confirms.
     fn is_member_list_unconfirmed(&self) -> bool;
-    /// Waits until k3s says that it is ready, and marks the server as one of a founded cluster.
+    /// Waits until k3s reports that it is ready, and marks the server as part of a bootstrapped cluster.
     async fn wait_until_ready(&self) -> Result<(), Self::Error>;
-    /// Notes on the server that k3s was started with its present files. Fails if k3s has ended.
+    /// Records on the server that k3s was started with its current files. Fails if k3s has exited.
     async fn record_start(&self) -> Result<(), Self::Error>;
 }
 
-/// Brings a k3s server up.
+/// Creates or updates a k3s server until it matches its desired state.
 ///
 /// # Errors
-/// [`ReconcileMemberError`]; another try continues from there.
+///
+/// [`ReconcileMemberError`]. Another attempt continues where this one stopped.
 pub async fn reconcile_member<B: Backend>(
     backend: &B,
     session: &Arc<Session>,

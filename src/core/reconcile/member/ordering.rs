@@ -1,10 +1,12 @@
-//! The order of a member's step among the others of its run: data is compared first, and joins and restarts wait for each other.
+//! Orders a member's step relative to the other members in the same run: the voters' data is compared first, and joins
+//! and restarts wait for each other.
 
 use super::*;
 use crate::core::reconcile::ports::{DataComparison, compare_data_once};
 
 impl<B: Backend> MemberReconciler<'_, B> {
-    /// Turns a restart or a join into a refusal if the voters hold different data. `None` if the step has to be decided again.
+    /// Returns `step`, or a refusal if it is a restart or a join and the voters hold different data. Returns `None` if
+    /// the comparison took so long that the step has to be decided again.
     pub(super) async fn refuse_if_data_differs<K: MemberKind<B>>(
         &mut self,
         step: Step<K::Operation>,
@@ -51,7 +53,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         }
     }
 
-    /// Waits while members join. Terraform may be about to ask for a join, but with `-parallelism=1` or `-target` it does not.
+    /// Waits while other members join, and fails with `refusal` if no join is in progress for a while. Terraform may be
+    /// about to request a join, but with `-parallelism=1` or `-target` it does not.
     pub(super) async fn wait_for_pending_joins(
         &mut self,
         refusal: MemberRefusal,
@@ -67,7 +70,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.pause_or_refuse_if_idle(refusal).await
     }
 
-    /// Waits while members restart, since one of them may get this member's version, or listen where this one dials it.
+    /// Waits while other members restart, and fails with `refusal` if no restart is pending for a while. A restart may
+    /// give a member this member's version, or make it listen on the address that this member dials.
     pub(super) async fn wait_for_pending_restarts(
         &mut self,
         refusal: MemberRefusal,

@@ -1,4 +1,5 @@
-//! How a member waits: for its turn, for others, for its own answer, and for its connections.
+//! The waits of the member loop: for the turn, for other members, for the member's own health, and for its peer
+//! connections.
 
 use super::*;
 
@@ -9,7 +10,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         }
     }
 
-    /// Waits for the turn among the calls of this process.
+    /// Takes this member's turn to change the cluster, after waiting for the other calls of this process. Does nothing
+    /// if the member holds the turn already.
     pub(super) async fn take_turn(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         if self.turn.is_none() {
             let turn = Turn::take(self.session, self.limits.deadline).await;
@@ -21,13 +23,14 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// Takes the turn and observes the cluster. No other call changes the cluster until the turn ends.
+    /// Takes the turn and the cluster's lock, surveys the members, and records the result. No other call changes the
+    /// cluster until the turn ends.
     pub(super) async fn take_turn_and_survey(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
         self.take_turn().await?;
         let turn = self.turn.as_mut().expect("the turn was just taken");
-        let (own, seen) = (Some(self.desired.server.as_str()), &mut self.observation);
-        let observe_again = async move { backend.observe().await.map(|now| *seen = now) };
+        let (own, observation) = (Some(self.desired.server.as_str()), &mut self.observation);
+        let observe_again = async move { backend.observe().await.map(|now| *observation = now) };
         let survey = survey_under_lock(backend, turn, own, limits, observe_again).await?;
         self.record_survey(survey.as_ref());
         self.survey = survey;
@@ -77,7 +80,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// Some refusals pass by themselves: others get the turn meanwhile.
+    /// Ends the turn and pauses if `refusal` is temporary, so that other members can act before the loop tries again.
+    /// Fails with the refusal if it is permanent, or if the wait has timed out.
     pub(super) async fn wait_out_refusal(
         &mut self,
         refusal: MemberRefusal,
@@ -97,10 +101,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         {
             self.refusal_wait = None;
         }
-        let over = self
-            .refusal_wait
-            .as_ref()
-            .is_some_and(|patience| now >= patience.deadline);
+        let over = self.refusal_wait.as_ref().is_some_and(|wait| now >= wait.deadline);
         if !refusal.is_transient() || over || self.is_quorum_impossible().await {
             let damage = self
                 .run_memory
@@ -109,8 +110,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 .filter(|_| refusal == MemberRefusal::CopiedData);
             return Err(ReconcileMemberError::Refused(refusal, damage));
         }
-        let mut patience = match self.refusal_wait.take() {
-            Some(patience) => patience,
+        let mut wait = match self.refusal_wait.take() {
+            Some(wait) => wait,
             None => {
                 let stay_down = self
                     .backend
@@ -130,11 +131,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
         };
         tracing::debug!(%refusal, "not yet");
         // A stale connection may be the reason for the wait.
-        patience
-            .stale_timer
+        wait.stale_timer
             .run_if_due(self.backend.close_stale_connections(None))
             .await;
-        self.refusal_wait = Some(patience);
+        self.refusal_wait = Some(wait);
         self.limits
             .pause(RETRY_INTERVAL)
             .await
@@ -149,26 +149,30 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
-    /// Whether the quorum needs members that can't start. The others are asked only during a long wait.
+    /// Whether a quorum would need members that can't start. The other servers are queried only during a long wait;
+    /// until then the result is `false`.
     async fn is_quorum_impossible(&mut self) -> bool {
         if self.quorum_checked_at.get_or_insert_with(Instant::now).elapsed() < SHORT_HEALTH_TIMEOUT {
             return false;
         }
-        let mending = &self.session.member_changes.incoming_members() - &self.session.member_failures.failed_members();
-        let is_blocked = self.backend.is_quorum_blocked(&mending).await;
+        let repairable =
+            &self.session.member_changes.incoming_members() - &self.session.member_failures.failed_members();
+        let is_blocked = self.backend.is_quorum_blocked(&repairable).await;
         self.quorum_checked_at = Some(Instant::now());
         is_blocked
     }
 
-    /// Tells the members that wait for the turn why it does not come.
+    /// Records this member as overdue if it holds the turn and has been waiting for long, so that the members that wait
+    /// for the turn can report the cause.
     fn record_if_holding_turn_long(&self, began: Instant) {
         if self.turn.is_some() && began.elapsed() >= SHORT_HEALTH_TIMEOUT {
             self.session.member_failures.record_overdue(&self.desired.server);
         }
     }
 
-    /// A joining etcd takes the member list from the first peer that answers, and exits if that one has not heard of it. A peer that stays behind
-    /// may be out of its reach too, so the start is tried in the end.
+    /// Waits until all peers report the current member list, since a joining etcd takes the list from the first peer
+    /// that responds, and exits if it is not in that list. A timeout is not an error: a peer that stays behind may be
+    /// unreachable for the new member too, so the start is tried anyway.
     pub(super) async fn wait_for_current_member_lists(&self) -> Result<(), ReconcileMemberError<B::Error>> {
         let Some(survey) = &self.survey else { return Ok(()) };
         let until = Instant::now() + HEALTH_TIMEOUT.min(self.limits.time_remaining() / 2);
@@ -191,8 +195,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.status = Some(status);
     }
 
-    /// Waits until the member answers as one of a cluster with a leader. After a restart a voter has to have caught up too: only then may the next
-    /// one be restarted.
+    /// Waits until the member responds as part of a cluster that has a leader. After a restart, a voter must also have
+    /// caught up, because only then may the next member be restarted.
     pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let (backend, began) = (self.backend, Instant::now());
         let mut waited = StaleConnectionTimer::start();
@@ -225,8 +229,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         }
     }
 
-    /// Waits until every member reaches every other one, as far as they answered before. If it `yields`, members that wait for a restart get
-    /// the turn first.
+    /// Waits until all members that responded to the last survey are connected to each other. If `yields` is true,
+    /// members that wait for a restart get the turn first.
     pub(super) async fn verify_peer_connections(
         &mut self,
         yields: bool,

@@ -13,41 +13,47 @@ use crate::core::reconcile::turn::{ClusterLock, Turn};
 
 #[async_trait]
 pub trait EtcdAdmin: Sync {
-    /// The members' answers, with a client for further requests.
+    /// The members' responses to a survey, with a client for further requests.
     type Survey: Send + Sync;
     type Lock: ClusterLock;
     /// Why a step could not be performed.
     type Error: Send;
 
-    /// Asks all members, on behalf of the member on `own`. `None` if no member of a quorum answers.
+    /// Queries all members at once, on behalf of the member on the server `own`. Returns `None` if no member that is
+    /// part of a quorum responds.
     async fn survey(&self, own: Option<&str>) -> Result<Option<Self::Survey>, Self::Error>;
-    /// The member list that a quorum confirms.
+    /// Returns the member list from a survey, which a quorum has confirmed.
     fn member_list(&self, survey: &Self::Survey) -> MemberList;
     async fn acquire_cluster_lock(&self, survey: &Self::Survey, limits: &CallLimits)
     -> Result<Self::Lock, Self::Error>;
-    /// Moves the leadership away from the survey's own member, if it leads. A failure costs an election and nothing more.
-    /// The default is for callers that survey for no member.
+    /// Transfers the leadership away from the member that the survey was made for, if that member is the leader. A
+    /// failure only costs an election. The default does nothing, and is for callers that survey on behalf of no member.
     async fn move_leader(&self, _survey: &Self::Survey) {}
-    /// Compares the data of the voters that answer. `None` if they agree, or can't be compared. The default is for callers that restart and add no
-    /// member, and remove none that runs.
+    /// Compares the data of the responding voters, and returns how it diverges. Returns `None` if the voters agree, or
+    /// can't be compared. The default compares nothing, and is for callers that never restart or add a member, or
+    /// remove a running one.
     async fn compare_voter_data(&self, _survey: &Self::Survey) -> Option<DataDivergence> {
         None
     }
 }
 
-/// Not part of [`EtcdAdmin`], so that no action can remove a member.
+/// Removes members from the member list. This trait is separate from [`EtcdAdmin`], so that no Terraform action can
+/// remove a member.
 #[async_trait]
 pub trait RemoveMember: EtcdAdmin {
-    /// Asks for a member's removal until the member list no longer has it.
+    /// Requests the removal of a member, and retries until the member list no longer has it.
     async fn remove(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
 }
 
-/// Surveys the members, and takes the cluster's lock for the turn. Without a quorum there is no lock, and no step runs that needs one.
+/// Surveys the members, and adds the cluster's lock to the turn. Returns `None` without a quorum: there is no lock
+/// then, and no step runs that needs one.
 ///
-/// If the lock is new, another process may just have changed the cluster. Then this surveys again, and runs `observe_again` at the same time.
+/// If the lock was just acquired, another process may have changed the cluster. In that case this surveys again, and
+/// runs `observe_again` at the same time.
 ///
 /// # Errors
-/// The one of the survey, the lock, or `observe_again`.
+///
+/// The error of the survey, of the lock, or of `observe_again`.
 pub async fn survey_under_lock<A: EtcdAdmin>(
     admin: &A,
     turn: &mut Turn<A::Lock>,
@@ -68,18 +74,19 @@ pub async fn survey_under_lock<A: EtcdAdmin>(
     survey.and_then(|survey| observed.map(|()| survey))
 }
 
-/// The age from which a survey is no ground for a change.
+/// The age beyond which a survey is too old to base a change on.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
 
 pub enum DataComparison {
-    /// As far as is known, the listed members hold the same data.
+    /// No difference is known between the data of the listed members.
     Same,
     Different(Box<DataDivergence>),
-    /// The comparison took so long that the members have to be asked again.
+    /// The comparison took so long that the members have to be surveyed again.
     SurveyOutdated,
 }
 
-/// Compares the voters' data, once in a run. Hashing reads the whole database of each.
+/// Compares the voters' data, at most once in a Terraform run, because hashing reads each voter's whole database. Later
+/// calls reuse the result.
 pub async fn compare_data_once<A: EtcdAdmin>(admin: &A, session: &Session, survey: &A::Survey) -> DataComparison {
     if !session.observations.has_compared_data() {
         let began = Instant::now();

@@ -7,39 +7,44 @@ use async_trait::async_trait;
 use super::admin::EtcdAdmin;
 use crate::core::membership::member::MemberRefusal;
 
-/// No request fails: a server that can't be asked is left out. A question has a default for callers whose loop never asks it.
-/// Each default is the cautious answer: with it a loop waits or refuses.
+/// Runs scripts on the other servers of a cluster. No method fails: an unreachable server is left out. The queries have
+/// defaults for callers whose loop never uses them. Each default is the cautious result, with which a loop waits or
+/// refuses.
 #[async_trait]
 pub trait Fleet: EtcdAdmin {
-    /// Closes stale connections on all servers. They could keep members unhealthy for minutes. `survey` names the members, if the caller has one.
+    /// Closes stale peer connections on all servers, since such connections could keep members unhealthy for minutes.
+    /// `survey` names the members, if the caller has one.
     async fn close_stale_connections(&self, survey: Option<&Self::Survey>);
 
-    /// Has the others close their connections to the survey's own member, if it does not answer.
+    /// Makes the other members close their connections to the member that the survey was made for, if that member does
+    /// not respond.
     async fn disconnect_member(&self, survey: &Self::Survey) {
         self.close_stale_connections(Some(survey)).await;
     }
 
-    /// Logs that the member begins to wait. Returns whether the missing members stay down: their servers are not reached, or their services do
-    /// not run and this run does not start them (`coming`).
+    /// Returns whether the unhealthy members will stay down: their servers are unreachable, or their services are
+    /// stopped and they are not in `incoming_servers`, which this run starts. Also logs that this member begins to
+    /// wait.
     async fn missing_members_stay_down(&self, _refusal: &MemberRefusal, _coming: &BTreeSet<String>) -> bool {
         false
     }
 
-    /// How many founders have started, this member included.
+    /// Returns how many of the cluster's initial members have started, including this member.
     async fn count_started_initial_members(&self) -> usize {
         1
     }
 
-    /// Of these servers, those that hold no member, one that rests, or one that no object has.
+    /// Returns those of the given servers that have no member, a member that was stopped with its data in place, or a
+    /// member that no Terraform object owns.
     async fn unused_servers(&self, _servers: &BTreeSet<String>) -> UnusedServers {
         UnusedServers::default()
     }
 }
 
-/// Servers whose members nothing in the configuration needs.
+/// The servers that have no member which the configuration still needs.
 #[derive(Clone, Debug, Default)]
 pub struct UnusedServers {
     pub servers: BTreeSet<String>,
-    /// Whether a member rests on one of them.
+    /// Whether one of these servers has a member that was stopped with its data left in place.
     pub has_stopped_member: bool,
 }

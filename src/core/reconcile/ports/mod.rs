@@ -1,4 +1,5 @@
-//! The ports that several loops share. Each loop adds a `Backend` for its own steps.
+//! The ports that several loops share: traits through which they reach etcd and the servers. Each loop adds a `Backend`
+//! for its own steps.
 //!
 #![doc = include_str!("ports.md")]
 

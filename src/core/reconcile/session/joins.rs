@@ -7,7 +7,7 @@ use super::lock_ignoring_poison;
 
 #[derive(Default)]
 pub struct PendingJoins {
-    /// Those that wait for no restart of another member.
+    /// The joining members that are not waiting for the restart of another member.
     unblocked_members: Mutex<BTreeSet<String>>,
 }
 
@@ -16,7 +16,7 @@ impl PendingJoins {
         !lock_ignoring_poison(&self.unblocked_members).is_empty()
     }
 
-    /// A member is to join, as long as the result is kept.
+    /// Marks a member as joining until the returned guard is dropped.
     pub fn begin(self: &Arc<Self>, member: &str) -> JoinGuard {
         let joining = JoinGuard {
             joins: Arc::clone(self),
@@ -27,14 +27,15 @@ impl PendingJoins {
     }
 }
 
-/// A member that is to join.
+/// A guard that marks a member as joining until it is dropped.
 pub struct JoinGuard {
     joins: Arc<PendingJoins>,
     member: String,
 }
 
 impl JoinGuard {
-    /// A join that is held up waits for restarts, so no restart may wait for it.
+    /// Sets whether this join is blocked by pending restarts. A blocked join does not count as in progress, so that no
+    /// restart waits for it in turn.
     pub fn set_blocked(&self, is_held_up: bool) {
         let mut under_way = lock_ignoring_poison(&self.joins.unblocked_members);
         match is_held_up {

@@ -1,4 +1,4 @@
-//! The round trips between a cluster's servers, as far as this process has seen them measured.
+//! The round-trip times between a cluster's servers and its leader preference, as far as this process knows them.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,7 +16,7 @@ pub struct Measurements {
 struct MeasurementsState {
     max_round_trip: Option<Duration>,
     leader_preference: Option<LeaderPreference>,
-    /// The round trips that preflights measured, in ms, by who dials whom.
+    /// The round-trip times that preflights measured, in ms, by source and destination server.
     round_trips_ms: BTreeMap<(String, String), f64>,
 }
 
@@ -25,27 +25,30 @@ impl Measurements {
         lock_ignoring_poison(&self.state).leader_preference = Some(preference);
     }
 
-    /// As the cluster's refresh or plan has it, which is newer than the states of its members.
+    /// Returns the leader preference from the cluster's refresh or plan, which is newer than the one in its members'
+    /// states. Returns `None` if this process has run neither.
     pub fn leader_preference(&self) -> Option<LeaderPreference> {
         lock_ignoring_poison(&self.state).leader_preference.clone()
     }
 
-    /// Notes the longest round trip between servers of the cluster.
+    /// Records the longest round-trip time between servers of the cluster.
     pub fn record_max_round_trip(&self, round_trip: Duration) {
         lock_ignoring_poison(&self.state).max_round_trip = Some(round_trip);
     }
 
-    /// The longest round trip between servers of the cluster, if this process saw it measured.
+    /// Returns the longest round-trip time between servers of the cluster, or `None` if this process has no
+    /// measurement.
     pub fn max_round_trip(&self) -> Option<Duration> {
         lock_ignoring_poison(&self.state).max_round_trip
     }
 
-    /// Notes the round trips between its servers, in ms, by who dials whom.
+    /// Records the round-trip times between the cluster's servers, in ms, by source and destination server.
     pub fn record_round_trips_ms(&self, pairs: BTreeMap<(String, String), f64>) {
         lock_ignoring_poison(&self.state).round_trips_ms = pairs;
     }
 
-    /// The same as the state of the cluster has them, if this process saw that.
+    /// Returns the round-trip times from the cluster's state, in ms, by source and destination server. The map is empty
+    /// if this process has not seen that state.
     pub fn round_trips_ms(&self) -> BTreeMap<(String, String), f64> {
         lock_ignoring_poison(&self.state).round_trips_ms.clone()
     }

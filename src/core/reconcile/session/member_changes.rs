@@ -1,4 +1,4 @@
-//! The members that come and go in this run.
+//! The members that this run creates, keeps or removes.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use crate::core::membership::member_list::MemberList;
 
 #[derive(Default)]
 pub struct MemberChanges {
-    /// The members that are to leave for good, and will not come back in this run.
+    /// The members that are to be removed permanently, and will not come back in this run.
     leaving_members: watch::Sender<BTreeSet<String>>,
     /// The members that are being removed at this moment.
     removals_in_progress: watch::Sender<BTreeSet<String>>,
@@ -19,9 +19,9 @@ pub struct MemberChanges {
 
 #[derive(Default)]
 struct MemberChangesState {
-    /// The members that are to be there.
+    /// The members that Terraform creates or updates in this run.
     incoming_members: BTreeSet<String>,
-    /// The list, as a quorum confirmed it, by which members of this run rest.
+    /// The member list that a quorum confirmed when this run began to stop all members with their data in place.
     member_list_at_teardown: Option<MemberList>,
 }
 
@@ -31,7 +31,7 @@ impl MemberChanges {
         *lock_ignoring_poison(&self.state) = MemberChangesState::default();
     }
 
-    /// A member is to leave, and will not come back in this run.
+    /// Records that a member is to be removed permanently, and will not come back in this run.
     pub fn announce_leaving(&self, member: &str) {
         lock_ignoring_poison(&self.state).incoming_members.remove(member);
         self.leaving_members.send_modify(|all| {
@@ -39,7 +39,7 @@ impl MemberChanges {
         });
     }
 
-    /// A member is to be there.
+    /// Records that Terraform creates or updates a member in this run, which cancels its announced removal.
     pub fn announce_incoming(&self, member: &str) {
         let mut facts = lock_ignoring_poison(&self.state);
         facts.incoming_members.insert(member.to_owned());
@@ -50,29 +50,29 @@ impl MemberChanges {
         });
     }
 
-    /// The members that are to leave for good, as far as Terraform asked for that.
+    /// Returns the members whose permanent removal Terraform has requested so far in this run.
     pub fn leaving_members(&self) -> BTreeSet<String> {
         self.leaving_members.borrow().clone()
     }
 
-    /// The members that are to be there, as far as Terraform asked for that.
+    /// Returns the members whose creation or update Terraform has requested so far in this run.
     pub fn incoming_members(&self) -> BTreeSet<String> {
         lock_ignoring_poison(&self.state).incoming_members.clone()
     }
 
-    /// Whether all of these members are to leave for good.
+    /// Whether the permanent removal of all these members has been announced.
     pub fn are_all_leaving(&self, members: &BTreeSet<String>) -> bool {
         self.leaving_members.borrow().is_superset(members)
     }
 
-    /// Waits until all of these members are to leave for good.
+    /// Waits until the permanent removal of all these members has been announced.
     pub async fn wait_until_all_are_leaving(&self, members: &BTreeSet<String>) {
         let mut leaving = self.leaving_members.subscribe();
         // The sender is `self`, and lives as long as this.
         let _ = leaving.wait_for(|all| all.is_superset(members)).await;
     }
 
-    /// A member is being removed, as long as the result is kept.
+    /// Marks a member as being removed until the returned guard is dropped.
     pub fn begin_removal(&self, member: &str) -> RemovalGuard<'_> {
         self.removals_in_progress.send_modify(|all| {
             all.insert(member.to_owned());
@@ -83,7 +83,7 @@ impl MemberChanges {
         }
     }
 
-    /// Waits until a member is not being removed. Returns whether it was.
+    /// Waits until no removal of this member is in progress. Returns `true` if one was in progress.
     pub async fn wait_for_removal_to_end(&self, member: &str) -> bool {
         let mut removing = self.removals_in_progress.subscribe();
         let was = removing.borrow_and_update().contains(member);
@@ -94,12 +94,14 @@ impl MemberChanges {
         was
     }
 
-    /// All members in this list leave in this run, so they are stopped without a change of the list.
+    /// Records that all members in `list` are removed in this run, so they are stopped without changes of the member
+    /// list.
     pub fn record_teardown_member_list(&self, list: &MemberList) {
         lock_ignoring_poison(&self.state).member_list_at_teardown = Some(list.clone());
     }
 
-    /// The list by which members of this run rest.
+    /// Returns the member list that a quorum confirmed when this run began to stop all members, or `None` if it has not
+    /// begun to.
     pub fn member_list_at_teardown(&self) -> Option<MemberList> {
         lock_ignoring_poison(&self.state).member_list_at_teardown.clone()
     }

@@ -1,4 +1,4 @@
-//! The members that did not come up in this run, for the members that wait for them.
+//! The members that failed or were slow to become healthy in this run. The members that wait for them read this.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -21,14 +21,15 @@ impl MemberFailures {
         *lock_ignoring_poison(&self.state) = MemberFailuresState::default();
     }
 
-    /// The member has the turn, and has not become healthy in the usual time.
+    /// Records that `member` holds the turn and has not become healthy in the usual time. Only the first such member is
+    /// kept.
     pub fn record_overdue(&self, member: &str) {
         lock_ignoring_poison(&self.state)
             .overdue_member
             .get_or_insert_with(|| member.to_owned());
     }
 
-    /// The call that brings this member up has ended.
+    /// Records that the call which reconciles `member` has ended. `is_up` is true if it succeeded.
     pub fn record_reconcile_result(&self, member: &str, is_up: bool) {
         let mut facts = lock_ignoring_poison(&self.state);
         if is_up {
@@ -39,12 +40,12 @@ impl MemberFailures {
         }
     }
 
-    /// The first member that kept the turn for long, and has not come up since.
+    /// Returns the first member that held the turn for unusually long, and has not become healthy since.
     pub fn overdue_member(&self) -> Option<String> {
         lock_ignoring_poison(&self.state).overdue_member.clone()
     }
 
-    /// The members whose calls have failed.
+    /// Returns the members whose create or update has failed in this run.
     pub fn failed_members(&self) -> BTreeSet<String> {
         lock_ignoring_poison(&self.state).failed_members.clone()
     }

@@ -1,4 +1,4 @@
-//! What this run has seen on the cluster's servers.
+//! What this run has observed on the cluster's servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -17,14 +17,15 @@ pub struct RunObservations {
 struct RunObservationsState {
     is_bootstrapped: Option<bool>,
     is_all_data_lost: bool,
-    /// `None` in a process that has not refreshed.
+    /// The servers that the refresh found without data, unreachable or down. It is `None` in a process that has not
+    /// refreshed.
     unavailable_servers: Option<UnavailableServers>,
     member_progress: BTreeMap<String, MemberProgress>,
     has_compared_data: bool,
     data_divergence: Option<DataDivergence>,
     tokens_and_cas: BTreeMap<String, ServerTokenAndCas>,
     cluster_servers: Option<BTreeSet<String>>,
-    /// The refresh has reached all servers, and none has a member's data.
+    /// Whether the refresh reached all servers, and found a member's data on none of them.
     no_server_has_data: bool,
     has_no_quorum: bool,
     had_quorum_before_rerouting: bool,
@@ -32,21 +33,22 @@ struct RunObservationsState {
 }
 
 impl RunObservations {
-    /// A cluster that is founded stays so.
+    /// Forgets all observations, except that the cluster is bootstrapped, which never changes back.
     pub(super) fn clear(&self) {
         let mut facts = lock_ignoring_poison(&self.state);
         *facts = RunObservationsState {
-            is_bootstrapped: facts.is_bootstrapped.filter(|founded| *founded),
+            is_bootstrapped: facts.is_bootstrapped.filter(|bootstrapped| *bootstrapped),
             ..RunObservationsState::default()
         };
     }
 
-    /// Notes whether the cluster was seen to be founded.
-    pub fn record_bootstrapped(&self, founded: bool) {
-        lock_ignoring_poison(&self.state).is_bootstrapped = Some(founded);
+    /// Records whether the cluster was observed to be bootstrapped.
+    pub fn record_bootstrapped(&self, bootstrapped: bool) {
+        lock_ignoring_poison(&self.state).is_bootstrapped = Some(bootstrapped);
     }
 
-    /// Whether the cluster was founded, as far as this run has seen its servers.
+    /// Whether the cluster is bootstrapped, according to this run's observations of its servers. Returns `None` if none
+    /// was recorded.
     pub fn is_bootstrapped(&self) -> Option<bool> {
         lock_ignoring_poison(&self.state).is_bootstrapped
     }
@@ -55,12 +57,13 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).unavailable_servers = Some(absent);
     }
 
-    /// The servers that this run's refresh found without data, or did not reach.
+    /// Returns the servers that this run's refresh found without data, unreachable or down, or `None` if this process
+    /// has not refreshed.
     pub fn unavailable_servers(&self) -> Option<UnavailableServers> {
         lock_ignoring_poison(&self.state).unavailable_servers.clone()
     }
 
-    /// Notes how far a member has come. Returns that of all members so far.
+    /// Records a member's applied index and revision. Returns the progress of all members that were recorded so far.
     pub fn record_member_progress(&self, server: &str, position: MemberProgress) -> Vec<MemberProgress> {
         let positions = &mut lock_ignoring_poison(&self.state).member_progress;
         positions.insert(server.to_owned(), position);
@@ -94,7 +97,8 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).cluster_servers = Some(servers);
     }
 
-    /// The servers in the cluster's state and plan. A member's own state may be older.
+    /// Returns the servers in the cluster's state and plan, if they were recorded. The list in a member's own state may
+    /// be older.
     pub fn cluster_servers(&self) -> Option<BTreeSet<String>> {
         lock_ignoring_poison(&self.state).cluster_servers.clone()
     }
@@ -103,7 +107,7 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).is_all_data_lost = gone;
     }
 
-    /// Whether this run's refresh reached all servers of the founded cluster, and found no data.
+    /// Whether this run's refresh reached all servers of a bootstrapped cluster, and found data on none of them.
     pub fn is_all_data_lost(&self) -> bool {
         lock_ignoring_poison(&self.state).is_all_data_lost
     }
@@ -121,7 +125,7 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).had_quorum_before_rerouting = true;
     }
 
-    /// Whether this run saw a quorum before it sent members to new addresses.
+    /// Whether this run observed a quorum before it pointed members at new peer addresses.
     pub fn had_quorum_before_rerouting(&self) -> bool {
         lock_ignoring_poison(&self.state).had_quorum_before_rerouting
     }
@@ -130,7 +134,7 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).voter_count_at_failure = voters;
     }
 
-    /// How many members voted when a step of this run last failed, if a quorum answered.
+    /// Returns the number of voters when a step of this run last failed, or `None` if no quorum responded then.
     pub fn voter_count_at_failure(&self) -> Option<usize> {
         lock_ignoring_poison(&self.state).voter_count_at_failure
     }
@@ -139,7 +143,7 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).no_server_has_data = no_data;
     }
 
-    /// Whether this run's refresh has seen that no server has data, whether the cluster was founded or not.
+    /// Whether this run's refresh found that no server has data, regardless of whether the cluster was bootstrapped.
     pub fn no_server_has_data(&self) -> bool {
         lock_ignoring_poison(&self.state).no_server_has_data
     }

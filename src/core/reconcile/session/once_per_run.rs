@@ -1,4 +1,4 @@
-//! What is said or done once in a run, by the first call that comes to it.
+//! The messages and tasks that happen only once in a Terraform run, in the first call that reaches them.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -12,10 +12,10 @@ pub struct OncePerRun {
 
 #[derive(Default)]
 struct OncePerRunState {
-    /// The first member that was not changed because others were missing.
+    /// The first member whose change was refused in this run because other members were missing.
     first_refused_member: Option<String>,
     reported_messages: BTreeSet<String>,
-    /// The servers on which this run has left the mark that the cluster was founded, or does.
+    /// The servers on which this run has written, or is writing, the marker that the cluster was bootstrapped.
     servers_marked_bootstrapped: BTreeSet<String>,
 }
 
@@ -24,28 +24,32 @@ impl OncePerRun {
         *lock_ignoring_poison(&self.state) = OncePerRunState::default();
     }
 
-    /// Notes that a member was not changed because others were missing. Returns the first such member of the cluster, if that is another one.
+    /// Records that a member's change was refused because other members were missing. Returns the first member of the
+    /// cluster that was refused for this reason, unless that is this member.
     pub fn record_refusal(&self, member: &str) -> Option<String> {
         let mut facts = lock_ignoring_poison(&self.state);
         let first = facts.first_refused_member.get_or_insert_with(|| member.to_owned());
         (first != member).then(|| first.clone())
     }
 
-    /// Takes the right to say this of the cluster. Returns `false` if another call has it.
+    /// Returns `true` for the first call in a run with the key `what`, and `false` after that, so that a message about
+    /// the cluster is reported only once.
     pub fn should_report(&self, what: &str) -> bool {
         lock_ignoring_poison(&self.state)
             .reported_messages
             .insert(what.to_owned())
     }
 
-    /// Takes the task of marking the server as one of a founded cluster. Returns `false` if another call has it.
+    /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if
+    /// another call has reserved it.
     pub fn reserve_bootstrap_marker(&self, server: &str) -> bool {
         lock_ignoring_poison(&self.state)
             .servers_marked_bootstrapped
             .insert(server.to_owned())
     }
 
-    /// The server was not marked.
+    /// Releases the task of writing the bootstrap marker on `server` after it was not written, so that another call can
+    /// try.
     pub fn release_bootstrap_marker(&self, server: &str) {
         lock_ignoring_poison(&self.state)
             .servers_marked_bootstrapped

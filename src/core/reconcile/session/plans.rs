@@ -1,4 +1,4 @@
-//! What the plans of this process tell each other. Terraform plans block by block.
+//! The information that the plans of different blocks share within this process. Terraform plans one block at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -10,43 +10,42 @@ use super::lock_ignoring_poison;
 use crate::core::membership::k3s::shared_options::SharedOptions;
 use crate::core::membership::leaving::ClusterPlan;
 
-/// How long the plan of the cluster may come after that of a member.
+/// How long the plan of a member waits for Terraform to plan the cluster.
 const CLUSTER_PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct SharedPlanInfo {
-    /// Whether the cluster stays, by a plan of this process.
+    /// Whether a plan in this process keeps the cluster, or `None` if the cluster has not been planned.
     cluster_stays: watch::Sender<Option<bool>>,
     state: Mutex<SharedPlanState>,
 }
 
 #[derive(Default)]
 struct SharedPlanState {
-    /// This process refreshes members. If it plans too, it plans the cluster.
+    /// Whether this process has refreshed a member. If such a process also plans, it plans the cluster too.
     has_refreshed_members: bool,
-    /// A call has waited in vain for the plan of the cluster.
+    /// Whether a call has already timed out while it waited for the plan of the cluster.
     cluster_plan_timed_out: bool,
-    /// The roles, users and access control that a plan of this process creates, and those that it deletes.
+    /// The roles, users and access control that plans in this process create (index 0) and delete (index 1).
     created_and_deleted: [BTreeSet<String>; 2],
     /// The keys, users and roles that a block of this plan creates or keeps.
     declared_entities: BTreeSet<String>,
     /// The shared options that this process has planned for each k3s server.
     k3s_shared_options: BTreeMap<String, SharedOptions>,
-    /// The servers that a plan of this process says are gone for good.
+    /// The servers that a plan in this process declares permanently lost.
     lost_servers: BTreeSet<String>,
     planned_restore: Option<PlannedRestore>,
     /// The servers whose members are in the state.
     servers_with_members: BTreeSet<String>,
 }
 
-/// The snapshot that a cluster is to be founded from.
+/// The snapshot that a plan bootstraps the cluster from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlannedRestore {
-    /// In bytes.
     pub size_bytes: u64,
-    /// The oldest minor version that reads it, if the snapshot says.
+    /// The oldest minor version of etcd that can read the snapshot, if the snapshot records it.
     pub min_minor_version: Option<u64>,
-    /// Whether it replaces the data of an existing cluster.
+    /// Whether the snapshot replaces the data of an existing cluster.
     pub is_rollback: bool,
 }
 
@@ -56,23 +55,24 @@ impl SharedPlanInfo {
         *lock_ignoring_poison(&self.state) = SharedPlanState::default();
     }
 
-    /// A plan of this process has the cluster stay.
+    /// Records that a plan in this process keeps the cluster.
     pub fn record_cluster_stays(&self) {
         self.cluster_stays.send_replace(Some(true));
     }
 
-    /// A plan of this process has the cluster go.
+    /// Records that a plan in this process destroys the cluster, unless another plan has recorded that it is kept.
     pub fn record_cluster_destroyed(&self) {
         self.cluster_stays
             .send_if_modified(|stays| stays.is_none() && stays.replace(false).is_none());
     }
 
-    /// Whether a plan of this process has the cluster stay. A plan that destroys it does not, and neither does another alias of the provider.
+    /// Whether a plan in this process keeps the cluster. It is `false` if the plan destroys the cluster, or if another
+    /// alias of the provider plans it.
     pub fn cluster_stays(&self) -> bool {
         *self.cluster_stays.borrow() == Some(true)
     }
 
-    /// This process refreshes the members.
+    /// Records that this process has refreshed a member.
     pub fn record_member_refresh(&self) {
         lock_ignoring_poison(&self.state).has_refreshed_members = true;
     }
@@ -82,9 +82,11 @@ impl SharedPlanInfo {
         lock_ignoring_poison(&self.state).has_refreshed_members
     }
 
-    /// The plan for the cluster, for that of a member that is to go. Terraform may plan the cluster later. With a low `-parallelism` it does so only after
-    /// this call. `terraform destroy` plans in a process that refreshes nothing, and there is nothing to wait for.
-    /// If the whole run `skips_refresh`, it may be an apply as well.
+    /// Returns whether the cluster is kept or destroyed, for the plan of a member's delete. It waits briefly, since
+    /// Terraform may plan the cluster later; with a low `-parallelism` it does so only after this call.
+    ///
+    /// `terraform destroy` plans in a process that refreshes nothing, so such a process does not wait. But if
+    /// `skips_refresh` is true, the whole run skips the refresh, and may also be an apply.
     pub async fn cluster_plan(&self, skips_refresh: bool) -> ClusterPlan {
         let mut stays = self.cluster_stays.subscribe();
         let may_stay = lock_ignoring_poison(&self.state).has_refreshed_members || skips_refresh;
@@ -99,7 +101,8 @@ impl SharedPlanInfo {
         }
     }
 
-    /// Gives Terraform a moment to plan the cluster. It may never do so in this process, so only the first calls wait.
+    /// Waits briefly for Terraform to plan the cluster. Terraform may never do so in this process, so after one timeout
+    /// later calls return at once.
     pub async fn wait_for_cluster_plan(&self) {
         let mut stays = self.cluster_stays.subscribe();
         let has_waited = lock_ignoring_poison(&self.state).cluster_plan_timed_out;
@@ -112,21 +115,24 @@ impl SharedPlanInfo {
         }
     }
 
-    /// Notes that a plan of this process has an object of this thing come or go. Returns whether it has one come and another one go.
+    /// Records that a plan in this process deletes (if `goes` is true) or creates a Terraform object for a role, a user
+    /// or the access control. Returns `true` if both a create and a delete are planned for it.
     pub fn record_create_or_delete(&self, thing: &str, goes: bool) -> bool {
         let mut facts = lock_ignoring_poison(&self.state);
         facts.created_and_deleted[usize::from(goes)].insert(thing.to_owned());
         facts.created_and_deleted.iter().all(|planned| planned.contains(thing))
     }
 
-    /// Notes that a block of this plan creates or keeps this thing. Returns `false` if another block does so too.
+    /// Records that a block in this plan creates or keeps the named key, user or role. Returns `false` if another block
+    /// has declared it already.
     pub fn declare_entity(&self, thing: &str) -> bool {
         lock_ignoring_poison(&self.state)
             .declared_entities
             .insert(thing.to_owned())
     }
 
-    /// Notes a server's planned shared options, and returns those of the others. Terraform plans server by server, so a later one learns of them.
+    /// Records the shared options that are planned for a k3s server, and returns those of the other servers planned so
+    /// far. Terraform plans one server at a time, so only later servers see the earlier ones.
     pub fn exchange_shared_options(&self, server: &str, own: &SharedOptions) -> BTreeMap<String, SharedOptions> {
         let mut facts = lock_ignoring_poison(&self.state);
         let mut others = facts.k3s_shared_options.clone();
@@ -135,7 +141,7 @@ impl SharedPlanInfo {
         others
     }
 
-    /// A plan of this process recovers the cluster without these servers.
+    /// Records that a plan in this process recovers the cluster without these servers.
     pub fn record_lost_servers(&self, servers: &BTreeSet<String>) {
         lock_ignoring_poison(&self.state).lost_servers.clone_from(servers);
     }
@@ -145,14 +151,15 @@ impl SharedPlanInfo {
         lock_ignoring_poison(&self.state).lost_servers.contains(server)
     }
 
-    /// The state has a member on this server.
+    /// Records that Terraform's state has a member on this server.
     pub fn record_existing_member(&self, server: &str) {
         lock_ignoring_poison(&self.state)
             .servers_with_members
             .insert(server.to_owned());
     }
 
-    /// Whether a create on this server takes the place of a member. Terraform does not tell the create.
+    /// Whether Terraform's state has a member on this server, so that a create there is a replacement. Terraform does
+    /// not pass that information to the create.
     pub fn has_existing_member(&self, server: &str) -> bool {
         lock_ignoring_poison(&self.state).servers_with_members.contains(server)
     }

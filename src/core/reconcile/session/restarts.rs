@@ -13,11 +13,11 @@ pub struct PendingRestarts {
 #[derive(Default)]
 struct PendingRestartsState {
     waiting_members: BTreeSet<String>,
-    /// Those of them that let the others go first.
+    /// The waiting members that let the other members restart first.
     yielding_members: BTreeSet<String>,
-    /// The members whose programs are not on their servers yet.
+    /// The members whose binaries are still being transferred to their servers.
     members_fetching_binary: BTreeSet<String>,
-    /// The member that did not come back, or did not get its program.
+    /// The member that did not come back from its restart, or whose binary could not be fetched.
     failed_member: Option<String>,
 }
 
@@ -31,13 +31,13 @@ impl PendingRestarts {
         !lock_ignoring_poison(&self.state).waiting_members.is_empty()
     }
 
-    /// Whether members wait to be restarted, and this one is not one of them.
+    /// Whether some members are waiting for a restart, and `member` is not one of them.
     pub fn are_only_others_pending(&self, member: &str) -> bool {
         let facts = lock_ignoring_poison(&self.state);
         !facts.waiting_members.is_empty() && !facts.waiting_members.contains(member)
     }
 
-    /// A member waits to be restarted, as long as the result is kept.
+    /// Marks a member as waiting for a restart until the returned guard is dropped.
     pub fn begin_waiting(self: &Arc<Self>, member: &str) -> RestartGuard {
         lock_ignoring_poison(&self.state)
             .waiting_members
@@ -48,7 +48,7 @@ impl PendingRestarts {
         }
     }
 
-    /// A member's program is on its way, until the result is ended or dropped.
+    /// Marks a member as fetching its binary until the returned guard is finished or dropped.
     pub fn begin_binary_fetch(self: &Arc<Self>, member: &str) -> BinaryFetchGuard {
         lock_ignoring_poison(&self.state)
             .members_fetching_binary
@@ -60,14 +60,14 @@ impl PendingRestarts {
     }
 }
 
-/// A member whose program is on its way to its server.
+/// A guard that marks a member whose binary is being transferred to its server.
 pub struct BinaryFetchGuard {
     restarts: Arc<PendingRestarts>,
     member: String,
 }
 
 impl BinaryFetchGuard {
-    /// With `failed`, no member is restarted in this run any more.
+    /// Marks the transfer of the binary as finished. If `failed` is true, no further member is restarted in this run.
     pub fn finish(&self, failed: bool) {
         let mut facts = lock_ignoring_poison(&self.restarts.state);
         facts.members_fetching_binary.remove(&self.member);
@@ -88,14 +88,15 @@ impl Drop for BinaryFetchGuard {
     }
 }
 
-/// A member that waits to be restarted.
+/// A guard that marks a member as waiting for a restart until it is dropped.
 pub struct RestartGuard {
     restarts: Arc<PendingRestarts>,
     member: String,
 }
 
 impl RestartGuard {
-    /// Whether other members wait too. Those that yield don't count: after an election, the old and the new leader would wait for each other.
+    /// Whether other members are waiting for a restart too. Members that yield don't count, or else the old and the new
+    /// leader would wait for each other after an election.
     pub fn others_await_restart(&self) -> bool {
         let facts = lock_ignoring_poison(&self.restarts.state);
         let mut others = facts.waiting_members.difference(&facts.yielding_members);
@@ -115,7 +116,7 @@ impl RestartGuard {
         lock_ignoring_poison(&self.restarts.state).failed_member.clone()
     }
 
-    /// This one did not come back.
+    /// Records that this member did not come back from its restart.
     pub fn record_failure(&self) {
         lock_ignoring_poison(&self.restarts.state).failed_member = Some(self.member.clone());
     }

@@ -1,40 +1,40 @@
-//! How a call of Terraform's comes out.
+//! The outcome of a simulated Terraform call.
 
 use crate::core::membership::{bootstrap, joining, leaving, member, server_removal};
 
 #[derive(Debug)]
 pub(super) enum CallOutcome {
     Done,
-    /// Stopped on request. `runs`: the member's process has been started.
+    /// Terraform asked the call to stop. `is_running` is true if the member's process has been started.
     Interrupted {
         is_running: bool,
     },
     Failed(CallError),
 }
 
-/// Why a call failed, as a user would read it.
+/// Why a simulated Terraform call failed, with as much detail as a user would get from the error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
     Unreachable,
     TimedOut,
     /// Terraform asked to stop in the middle of a step.
     Interrupted,
-    /// The service did not start, or ended while it was waited for.
+    /// The service did not start, or exited during the wait for it.
     StartFailed,
     ExitedWhileStarting,
-    /// Not all directed pairs are connected.
+    /// Some members are not connected to each other.
     PeersNotConnected,
     /// Another member did not come back from its restart.
     EarlierRestartFailed,
-    /// A member that no state knows of runs where the cluster is to go.
+    /// A member that is in no Terraform state is running on a server that was to be cleaned up.
     MemberStillRunning,
-    /// Data of a member that did not leave is on a server that is to go.
+    /// A server that was to be cleaned up has the data of a member that has not left the cluster.
     ServerStillHasData,
-    /// Servers may not leave the map.
+    /// Servers may not be removed from the cluster's `servers`, for these reasons.
     ServerRemovalRefused(Vec<server_removal::ServerRemovalRefusal>),
-    /// Something else is in the way of the cluster.
+    /// Any other error of the cluster's create, update or delete, as debug text.
     OtherClusterError(String),
-    /// A refusal by the decisions in `membership`.
+    /// The decision code in `membership` refused the member's next step.
     MemberRefused(member::MemberRefusal),
     JoinRefused(joining::JoinRefusal),
     MemberRemovalRefused(leaving::LeavingRefusal),

@@ -1,5 +1,5 @@
-//! Performs the steps of making, changing and destroying a cluster on simulated servers. The loop is the one that ships:
-//! [`crate::core::reconcile::cluster`]. All servers are worked on at once, each at its own moment.
+//! Performs the steps of creating, updating and destroying a cluster on simulated servers, for the production loop in
+//! [`crate::core::reconcile::cluster`]. All servers are worked on concurrently, each after its own random delay.
 
 mod backend;
 
@@ -29,10 +29,10 @@ use backend::SimulatedClusterBackend;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A change of the cluster that was planned.
+/// A planned create, update or delete of the cluster resource.
 #[derive(Clone, Debug)]
 pub(super) enum ClusterCall {
-    /// Creates the cluster, after clearing the leftovers of a failed create.
+    /// Creates the cluster, after cleaning up the leftovers of a failed create.
     Create {
         peer_ports: PeerPorts,
         tainted_cluster: Option<PriorCluster>,
@@ -41,13 +41,13 @@ pub(super) enum ClusterCall {
         peer_ports: PeerPorts,
         prior_state: PriorCluster,
         address_mistakes: AddressMistakes,
-        /// Servers whose members are to have another port for peers.
+        /// The servers whose members are to listen for peers on a different port.
         servers_with_new_peer_port: ServerSet,
     },
     Delete(PriorCluster),
 }
 
-/// The mistakes in the addresses of a change.
+/// The mistakes that the simulated user has made in the servers' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AddressMistakes {
     /// Two servers that got each other's addresses.
@@ -59,7 +59,8 @@ pub(super) struct AddressMistakes {
 }
 
 impl AddressMistakes {
-    /// The machine at whose address a server is.
+    /// Returns the machine that the configured address of `server` leads to, which is a different one if the addresses
+    /// were swapped.
     fn machine_reached_for(&self, server: ServerId) -> ServerId {
         match self.swapped_servers {
             Some((one, other)) if server == one => other,
@@ -69,47 +70,47 @@ impl AddressMistakes {
     }
 }
 
-/// The cluster as its state has it.
+/// The cluster as Terraform's state records it before the call.
 #[derive(Clone, Debug)]
 pub(super) struct PriorCluster {
     pub token: u32,
     pub servers: ServerSet,
     pub initial_members: ServerSet,
-    /// Whether the plan has seen that it is founded.
+    /// Whether the plan observed that the cluster is bootstrapped.
     pub is_bootstrapped: bool,
-    /// Whether the refresh has seen that its permits are gone.
+    /// Whether the refresh found that the cluster's bootstrap permits are gone.
     pub needs_new_permits: bool,
     pub is_recovering: bool,
 }
 
-/// The outcome that goes into the state.
+/// The results of a call for the cluster resource that go into Terraform's state.
 #[derive(Debug, Default)]
 pub(super) struct ClusterCallResult {
-    /// The leftovers of a failed create were cleared.
+    /// Whether the leftovers of a failed create were cleaned up.
     pub cleaned_up_tainted: bool,
     pub wrote_to_servers: bool,
     pub is_bootstrapped: bool,
     pub needs_new_permits: bool,
     pub initial_members: Option<ServerSet>,
-    /// Servers that don't have their view.
+    /// The servers on which the view of their peers could not be written.
     pub servers_without_view: ServerSet,
-    /// Servers that are still the cluster's.
+    /// The servers that were to be removed, but still belong to the cluster because their cleanup did not succeed.
     pub servers_still_in_cluster: ServerSet,
 }
 
-/// The servers in the form that the decision on founding takes.
+/// Observes the simulated servers, in the form that the bootstrap decision takes.
 pub(super) fn bootstrap_decision_input(
-    world: &Simulation,
+    simulation: &Simulation,
     servers: &ServerSet,
     ports: &PeerPorts,
 ) -> BTreeMap<String, ObservedServer> {
-    let seen = |server: &ServerId| match &world.machines[*server] {
+    let observation = |server: &ServerId| match &simulation.machines[*server] {
         machine if machine.is_up => ObservedServer::Reachable(server_contents(machine, ports)),
         _ => ObservedServer::Unreachable("down".to_owned()),
     };
     servers
         .iter()
-        .map(|server| (server_name(*server), seen(server)))
+        .map(|server| (server_name(*server), observation(server)))
         .collect()
 }
 
@@ -119,7 +120,7 @@ fn server_contents(machine: &Machine, ports: &PeerPorts) -> ServerContents {
         has_bootstrap_permit: machine.bootstrap_permit.is_some() && machine.bootstrap_permit_peers == *ports,
         member_data_dir: machine.data.map(|_| "data".to_owned()),
         initial_members: Some(machine.bootstrap_peers.keys().copied().map(server_name).collect())
-            .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
+            .filter(|initial_members: &BTreeSet<_>| !initial_members.is_empty()),
         has_bootstrapped_marker: machine.has_bootstrapped_marker,
         ports_in_use: Vec::new(),
         token_file_is_damaged: machine.has_damaged_token(),
@@ -127,43 +128,47 @@ fn server_contents(machine: &Machine, ports: &PeerPorts) -> ServerContents {
     }
 }
 
-/// The phase after a refresh.
+/// Returns the cluster's bootstrap phase after a refresh has observed its servers.
 pub(super) fn phase_after_refresh(
-    world: &Simulation,
+    simulation: &Simulation,
     phase: BootstrapPhase,
     token: u32,
-    founders: &ServerSet,
+    initial_members: &ServerSet,
     ports: &PeerPorts,
 ) -> BootstrapPhase {
     let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
-    match world.is_k3s {
-        true => phase.refresh_k3s(&token, &world.observe_k3s_servers(servers)).phase,
+    match simulation.is_k3s {
+        true => {
+            phase
+                .refresh_k3s(&token, &simulation.observe_k3s_servers(servers))
+                .phase
+        }
         false => {
             phase
                 .refresh_etcd(
                     &token,
-                    &server_names(founders),
-                    &bootstrap_decision_input(world, servers, ports),
+                    &server_names(initial_members),
+                    &bootstrap_decision_input(simulation, servers, ports),
                 )
                 .phase
         }
     }
 }
 
-/// Whether the cluster was founded, as far as its servers tell.
+/// Whether the cluster was bootstrapped, or `None` if its servers don't show it either way.
 pub(super) fn observe_bootstrapped(
-    world: &Simulation,
+    simulation: &Simulation,
     token: u32,
-    founders: &ServerSet,
+    initial_members: &ServerSet,
     servers: &ServerSet,
 ) -> Option<bool> {
-    if world.is_k3s {
-        return k3s::is_bootstrapped(&world.observe_k3s_servers(servers));
+    if simulation.is_k3s {
+        return k3s::is_bootstrapped(&simulation.observe_k3s_servers(servers));
     }
     is_bootstrapped(
         &token.to_string(),
-        &server_names(founders),
-        &bootstrap_decision_input(world, servers, &PeerPorts::new()),
+        &server_names(initial_members),
+        &bootstrap_decision_input(simulation, servers, &PeerPorts::new()),
     )
 }
 
@@ -311,7 +316,7 @@ impl<'a> ClusterResource<'a> {
         let done = reconcile_cluster(&view, &self.process.session, &change, LOCK_TIMEOUT).await;
         self.simulation.lock().record_cluster_outcome(&done);
         let outcome = match &done.error {
-            Some(obstacle) => CallOutcome::Failed(to_call_error(obstacle)),
+            Some(error) => CallOutcome::Failed(to_call_error(error)),
             None if !done.failed_writes.is_empty() || !done.failed_snapshot_uploads.is_empty() => {
                 CallOutcome::Failed(CallError::Unreachable)
             }
@@ -320,27 +325,30 @@ impl<'a> ClusterResource<'a> {
         (call_result(&done), outcome)
     }
 
-    /// Whether one of these servers has an outdated address of another one.
+    /// Whether one of these servers has an outdated address for another one in its view.
     fn has_new_address(&self, servers: &ServerSet) -> bool {
-        let world = self.simulation.lock();
-        let now = world.addresses(servers);
-        let mut views = servers.iter().flat_map(|server| &world.machines[*server].hosts_entries);
+        let simulation = self.simulation.lock();
+        let now = simulation.addresses(servers);
+        let mut views = servers
+            .iter()
+            .flat_map(|server| &simulation.machines[*server].hosts_entries);
         self.prior_state.is_some() && views.any(|(other, address)| now.get(other).is_some_and(|now| now != address))
     }
 
-    /// The empty machines of a k3s cluster. They have got other private addresses, unless the user would have to start servers by hand for that.
+    /// Returns the empty machines of a k3s cluster, which the simulation treats as having new private addresses.
+    /// Returns none if the user would have to start servers by hand for that change.
     fn readdressed_k3s_servers(&self, servers: &ServerSet) -> BTreeSet<String> {
-        let world = self.simulation.lock();
-        let Some(previous) = self.prior_state.filter(|_| world.is_k3s) else {
+        let simulation = self.simulation.lock();
+        let Some(previous) = self.prior_state.filter(|_| simulation.is_k3s) else {
             return BTreeSet::new();
         };
         let is_empty = |server: &ServerId| {
-            let machine = &world.machines[*server];
+            let machine = &simulation.machines[*server];
             machine.is_up && machine.data.is_none() && !machine.is_running() && machine.missing_mount().is_none()
         };
         let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
         let renewed = renewed.map(server_name).collect();
-        let survey = world.survey(&previous.servers, ServerId::MAX);
+        let survey = simulation.survey(&previous.servers, ServerId::MAX);
         match survey
             .map(|survey| k3s::addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed))
         {
@@ -349,7 +357,8 @@ impl<'a> ClusterResource<'a> {
         }
     }
 
-    /// Does something on each server, at its own moment.
+    /// Runs `work` on each named server, after a random delay for each, and returns the results. It fails for a server
+    /// that is down.
     async fn run_on_each_server<T>(
         &self,
         names: &BTreeSet<String>,
@@ -366,10 +375,10 @@ impl<'a> ClusterResource<'a> {
             if self.process.stop_token.is_cancelled() {
                 return (server_name(server), Err(failed(FailureCause::StepFailed)));
             }
-            let mut world = self.simulation.lock();
+            let mut simulation = self.simulation.lock();
             let machine = places.machine_reached_for(server);
-            let outcome = match world.machines[machine].is_up {
-                true => work(machine, &mut world),
+            let outcome = match simulation.machines[machine].is_up {
+                true => work(machine, &mut simulation),
                 false => Err(failed(FailureCause::Unreachable)),
             };
             (server_name(server), outcome)
@@ -378,11 +387,11 @@ impl<'a> ClusterResource<'a> {
     }
 }
 
-/// The server goes down in the middle of a script.
-fn crash_during_script(server: ServerId, world: &mut Simulation) -> ServerFailure {
-    world.machines[server].go_down();
-    world.fault_count += 1;
-    world.has_unsettled_changes = true;
+/// Takes the server down in the middle of a script, and returns the failure that the provider would see.
+fn crash_during_script(server: ServerId, simulation: &mut Simulation) -> ServerFailure {
+    simulation.machines[server].go_down();
+    simulation.fault_count += 1;
+    simulation.has_unsettled_changes = true;
     ServerFailure {
         cause: FailureCause::ConnectionLost,
         message: "went down".to_owned(),
@@ -406,19 +415,20 @@ fn call_result(done: &ClusterOutcome<()>) -> ClusterCallResult {
     }
 }
 
-fn to_call_error(obstacle: &cluster::ReconcileClusterError) -> CallError {
-    match obstacle {
+fn to_call_error(error: &cluster::ReconcileClusterError) -> CallError {
+    match error {
         cluster::ReconcileClusterError::BootstrapRefused(reasons) => {
             CallError::BootstrapRefused(reasons.values().flatten().cloned().collect())
         }
         cluster::ReconcileClusterError::ServerRemovalRefused(refused) => {
             CallError::ServerRemovalRefused(refused.values().cloned().collect())
         }
-        obstacle => CallError::OtherClusterError(format!("{obstacle:?}")),
+        error => CallError::OtherClusterError(format!("{error:?}")),
     }
 }
 
-/// How it came out that the cluster was taken off servers.
+/// Converts the outcomes of cleaning up servers into the outcome of the Terraform call. The first problem fails the
+/// call.
 fn cleanup_call_outcome(left: &[(String, CleanupOutcome)]) -> CallOutcome {
     let why = left.iter().find_map(|(_, left)| match left {
         CleanupOutcome::Ran(cleared) if cleared.member_is_running => Some(CallError::MemberStillRunning),
@@ -446,24 +456,24 @@ impl CleanupBackend for ClusterResource<'_> {
         }
     }
 
-    /// `clear.sh` on each server.
+    /// Simulates `clear.sh` on each server.
     async fn clean_up(
         &self,
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let token = self.token;
-        let clear = |server: ServerId, world: &mut Simulation| {
-            let machine = &world.machines[server];
+        let clear = |server: ServerId, simulation: &mut Simulation| {
+            let machine = &simulation.machines[server];
             let mut cleared = CleanupReport::default();
             if let Some(other) = machine.token.filter(|other| *other != token) {
                 cleared.other_cluster_token = Some(other.to_string());
                 return Ok(cleared);
             }
             if members == LeftoverMemberPolicy::RefuseIfRunning && machine.left_running {
-                world.machines[server].stop_and_keep_data();
+                simulation.machines[server].stop_and_keep_data();
             }
-            let machine = &world.machines[server];
+            let machine = &simulation.machines[server];
             if members != LeftoverMemberPolicy::StopAndMoveDataAside && machine.is_running() {
                 cleared.member_is_running = true;
                 return Ok(cleared);
@@ -475,16 +485,16 @@ impl CleanupBackend for ClusterResource<'_> {
                 cleared.retained_data_dir = Some("data".to_owned());
                 return Ok(cleared);
             }
-            let cut = std::mem::take(&mut world.machines[server].crashes_in_next_script);
-            if !cut || world.rng.one_in(2) {
-                if let Err(violation) = world.check_data_removal_invariants(server) {
-                    world.record_violation(violation);
+            let cut = std::mem::take(&mut simulation.machines[server].crashes_in_next_script);
+            if !cut || simulation.rng.one_in(2) {
+                if let Err(violation) = simulation.check_data_removal_invariants(server) {
+                    simulation.record_violation(violation);
                 }
-                world.machines[server].clean_up_cluster();
+                simulation.machines[server].clean_up_cluster();
             }
             if cut {
-                world.count_event("cut off while it was cleared");
-                return Err(crash_during_script(server, world));
+                simulation.count_event("cut off while it was cleared");
+                return Err(crash_during_script(server, simulation));
             }
             Ok(cleared)
         };

@@ -20,71 +20,71 @@ use crate::core::membership::quorum;
 
 pub(super) type InvariantViolation = String;
 
-/// The usual quota of a member.
+/// The default quota for the database size of a simulated member.
 pub(super) const DEFAULT_QUOTA: u64 = 100;
 
-/// All servers, and all clusters that were ever founded on them.
+/// The whole simulated state: all servers, and all clusters that were ever bootstrapped on them.
 pub(super) struct Simulation {
     pub machines: Vec<Machine>,
     pub cluster_histories: Vec<ClusterHistory>,
     pub rng: SeededRng,
     pub fault_count: usize,
-    /// Whether something happened that not everybody has noticed.
+    /// Whether something has happened that not all members have reacted to yet.
     pub has_unsettled_changes: bool,
-    /// Whether the user wants all of it gone.
+    /// Whether the user is destroying the whole cluster, so that removing a member's data is allowed.
     pub is_tearing_down: bool,
-    /// Servers whose members a delete left as they are, since they belong to other objects.
+    /// The servers whose members a delete left unchanged, because other Terraform objects own them.
     pub servers_skipped_by_delete: BTreeSet<ServerId>,
-    /// The object that each member belongs to by Terraform's state, by its cluster, ID and server.
+    /// The Terraform object that owns each member according to Terraform's state, by cluster, member ID and server.
     pub member_owners: BTreeMap<(usize, MemberId, ServerId), TerraformObjectId>,
-    /// The tokens of the clusters whose quorum a run has seen.
+    /// The tokens of the clusters in which a run has observed a quorum.
     pub tokens_with_observed_quorum: BTreeSet<u32>,
-    /// The IDs that Terraform's state had of members when their servers lost the token.
+    /// The cluster and member IDs that Terraform's state had for each member when its server lost the token.
     pub ids_in_state: BTreeMap<ServerId, ClusterAndMemberId>,
     /// The servers that are not in the first network.
     pub servers_in_second_network: BTreeSet<ServerId>,
-    /// Options that no etcd starts with.
+    /// The values of [`MemberSettings::options`] with which etcd fails to start.
     pub invalid_options: BTreeSet<u32>,
-    /// Options with half the usual quota.
+    /// The values of [`MemberSettings::options`] that set half the default quota.
     pub options_with_half_quota: BTreeSet<u32>,
-    /// The size of the database.
     pub database_size: u64,
-    /// Whether the state that is applied lacks the keys of the CAs.
+    /// Whether the Terraform state that is being applied lacks the private keys of the CAs.
     pub lacks_ca_keys: bool,
-    /// Whether the cluster is to be founded from a snapshot.
     pub bootstraps_from_snapshot: bool,
     pub is_k3s: bool,
-    /// The CA of the state that is applied.
+    /// The number of the CA in the Terraform state that is being applied.
     pub ca_generation: u32,
     /// Whether the cluster had three voters when the run was planned, and is to keep three members.
     pub must_keep_three_voters: bool,
-    /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
+    /// The Terraform objects that could not record their ownership in the cluster, for lack of a quorum. While such an
+    /// object's server is down, no delete can know of it.
     pub objects_with_unrecorded_claim: Vec<TerraformObjectId>,
-    /// The processes of the provider that were killed, whose locks end by themselves.
+    /// The provider processes that were killed. Their cluster locks expire by themselves.
     pub killed_processes: Vec<u32>,
     next_member_id: MemberId,
-    /// How often each thing was seen, so that it is known that the stories are about something.
+    /// How often each kind of event has occurred. Tests use the counts to check that the scenarios exercise what they
+    /// should.
     pub event_counts: BTreeMap<&'static str, usize>,
-    /// The log of events, to explain a story that failed.
+    /// The log of events that explains a failed scenario, or `None` if logging is off.
     pub event_log: Option<Vec<String>>,
-    /// The first thing that happened and must never be.
+    /// The first violation of an invariant, if there was one.
     pub first_violation: Option<InvariantViolation>,
 }
 
-/// The answers of all members (`fleet/members/survey.rs`).
+/// The responses of all members to one survey. It simulates `fleet/members/survey.rs`.
 #[derive(Clone, Debug)]
 pub(super) struct Survey {
     pub history_index: usize,
     pub member_list: MemberEntries,
     pub own_id: Option<MemberId>,
     pub leader: Option<MemberId>,
-    /// The servers that answer with another server's member, and its ID.
+    /// The servers that respond as another server's member, each with that member's ID.
     pub servers_running_copies: BTreeMap<ServerId, MemberId>,
-    /// Those that answer and know a leader, with their minor versions.
+    /// The members that respond and know a leader, with their minor versions.
     pub healthy_members: BTreeMap<MemberId, u64>,
-    /// Those that were not asked, and that the others are connected with.
+    /// The members that the survey did not query, but that the other members are connected with.
     pub unqueried_connected_members: BTreeSet<MemberId>,
-    /// Whether all had noticed what happened before, and what had happened by then.
+    /// Whether all members had reacted to all earlier events at the time of the survey.
     pub was_settled: bool,
     pub fault_count: usize,
 }
@@ -120,20 +120,21 @@ impl Simulation {
         }
     }
 
-    /// Something happened that must never be. The first one is kept.
+    /// Records the violation of an invariant. Only the first violation is kept.
     pub(super) fn record_violation(&mut self, violation: InvariantViolation) {
         self.first_violation.get_or_insert(violation);
     }
 
-    /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
-    pub(super) fn join_refusal(&self, wanted: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
+    /// Returns why a member with these settings can't join, or `None` if it can. A member that `has_certificates` does
+    /// not need the CA keys.
+    pub(super) fn join_refusal(&self, desired: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
         let quota = |files: MemberSettings| {
             DEFAULT_QUOTA / (1 + u64::from(self.options_with_half_quota.contains(&files.options)))
         };
         joining::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_ca_keys),
             largest_db_size: Some(self.database_size),
-            quota: Some(quota(wanted)),
+            quota: Some(quota(desired)),
             min_existing_quota: self
                 .machines
                 .iter()
@@ -143,12 +144,13 @@ impl Simulation {
         })
     }
 
-    /// Whether a process has the lock in a cluster.
+    /// Whether the provider process holds the lock of the given cluster.
     pub(super) fn has_lock(&self, history: usize, process: u32) -> bool {
         self.cluster_histories[history].lock_holder == Some(process)
     }
 
-    /// A process takes the lock in a cluster, which a quorum has to grant.
+    /// Tries to acquire a cluster's lock for a provider process. Returns `false` if another process holds the lock, or
+    /// if there is no quorum to grant it.
     pub(super) fn try_take_lock(&mut self, history: usize, process: u32) -> bool {
         if self.cluster_histories[history]
             .lock_holder
@@ -164,7 +166,8 @@ impl Simulation {
         true
     }
 
-    /// A process gives the lock back. Without a quorum it stays until its lease is over, and so does the lock of a process that was killed.
+    /// Releases a cluster's lock, if the process holds it. In real etcd, a lock that can't be released for lack of a
+    /// quorum lasts until its lease expires, as does the lock of a killed process.
     pub(super) fn release_lock(&mut self, history: usize, process: u32) {
         if self.has_lock(history, process) {
             self.commit(history, |_| {});
@@ -180,7 +183,7 @@ impl Simulation {
     pub(super) fn log_event(&mut self, what: impl FnOnce() -> String) {
         if let Some(told) = &mut self.event_log {
             let what = what();
-            // A waiting call says the same again and again.
+            // A waiting call logs the same line repeatedly.
             let recent = &told[told.len().saturating_sub(16)..];
             if !recent.contains(&what) {
                 told.push(what);
@@ -188,7 +191,8 @@ impl Simulation {
         }
     }
 
-    /// Whether a server has the data of another server's member. The others dial that one, so the copy has no part in the cluster.
+    /// Whether a server has a copy of the data of another server's member. The peers dial the original server, so the
+    /// copy takes no part in the cluster.
     pub(super) fn has_copied_data(&self, server: ServerId) -> bool {
         let log = self.machines[server].data.as_ref();
         let listed = log.and_then(|log| {
@@ -199,7 +203,8 @@ impl Simulation {
         listed.is_some_and(|own| own.server != server)
     }
 
-    /// The servers where members of a cluster run, with their logs.
+    /// Returns the servers on which members of a cluster are running, with their machines and logs. Servers with copied
+    /// data are left out.
     fn running_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
         let logs = self.machines.iter().enumerate();
         logs.filter_map(move |(server, machine)| {
@@ -208,14 +213,14 @@ impl Simulation {
         })
     }
 
-    /// Whether the etcd of a server runs, and the others dial it where it listens.
+    /// Whether etcd is running on the server, and listens on the port at which its peers dial it.
     pub(super) fn listens_where_peers_dial(&self, server: ServerId) -> bool {
         let machine = &self.machines[server];
         let (Some(files), Some(log)) = (machine.running_settings(), &machine.data) else {
             return false;
         };
         let of = &self.cluster_histories[log.history_index];
-        // One that was removed is dialled by those that have not heard of it.
+        // One that was removed is dialed by those that have not heard of it.
         let listed = of
             .member_list()
             .get(&log.member_id)
@@ -223,13 +228,13 @@ impl Simulation {
         listed.is_none_or(|own| own.server == server && own.has_peer_port(files.peer_port))
     }
 
-    /// Those of them that the others dial where they listen.
+    /// Returns the running members of a cluster that listen on the port at which their peers dial them.
     fn dialable_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
         self.running_members(history)
             .filter(|(server, ..)| self.listens_where_peers_dial(*server))
     }
 
-    /// Whether the etcd of one server and that of another one have connections.
+    /// Whether the etcd processes on two servers can communicate in both directions.
     pub(super) fn are_connected(&self, one: ServerId, other: ServerId) -> bool {
         let is_cut = |from: ServerId, to: ServerId| {
             from != to && (self.machines[from].stale_peers.contains(&to) || self.refuses_connection_from(to, from))
@@ -239,7 +244,7 @@ impl Simulation {
             && !is_cut(other, one)
     }
 
-    /// The server of the leader, if it can commit.
+    /// Returns the server of the cluster's leader, or `None` if there is no leader that is connected to a quorum.
     pub(super) fn leader_with_quorum(&self, history: usize) -> Option<ServerId> {
         let of = &self.cluster_histories[history];
         let leader = of.leader?;
@@ -257,13 +262,14 @@ impl Simulation {
         (votes.count() >= of.quorum_size()).then_some(leads)
     }
 
-    /// Whether a server reaches the leader of a cluster, and that can commit.
+    /// Whether a server is connected to the cluster's leader, and that leader has a quorum.
     pub(super) fn reaches_leader(&self, history: usize, server: ServerId) -> bool {
         self.leader_with_quorum(history)
             .is_some_and(|leads| self.are_connected(leads, server))
     }
 
-    /// Commits an entry, if that can be. A quorum has it at once, the others now or later.
+    /// Commits a log entry that applies `change` to the member list. Returns `false` if no leader has a quorum. A
+    /// quorum gets the entry at once, and the other members may lag behind.
     pub(super) fn commit(&mut self, history: usize, change: impl FnOnce(&mut MemberEntries)) -> bool {
         let Some(leads) = self.leader_with_quorum(history) else {
             return false;
@@ -291,7 +297,7 @@ impl Simulation {
         true
     }
 
-    /// A client's write through any member that is part of a quorum.
+    /// Simulates a client's write in each cluster that has a quorum.
     pub(super) fn simulate_client_write(&mut self) {
         for history in 0..self.cluster_histories.len() {
             if self.commit(history, |_| {}) {
@@ -300,13 +306,14 @@ impl Simulation {
         }
     }
 
-    /// Whether a member is well: it runs, knows a leader, and reaches it.
+    /// Whether a member is healthy: it is running, knows a leader, and is connected to that leader.
     pub(super) fn is_healthy(&self, history: usize, id: MemberId) -> bool {
         let mut running = self.dialable_members(history).filter(|(_, _, log)| log.member_id == id);
         running.any(|(server, machine, _)| machine.knows_leader && self.reaches_leader(history, server))
     }
 
-    /// Time passes: ends are noticed, leaders elected, logs sent, names said, and what crashed starts again.
+    /// Simulates the passing of time: crashed members restart, failures are detected, leaders are elected, logs are
+    /// replicated, and new members publish their names.
     pub(super) fn run_background_step(&mut self) -> Result<(), InvariantViolation> {
         for server in 0..self.machines.len() {
             if self.machines[server].process_state == ProcessState::Crashed && self.machines[server].is_up {
@@ -334,7 +341,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Raft's election: a voter wins if it has at least as much of the log as a quorum of the voters that it knows of.
+    /// Simulates Raft's election: a voter wins if its log is at least as long as those of a quorum of the voters in its
+    /// member list. Fails if the winner could lack committed entries, or if a second cluster gets a leader.
     fn elect_leader(&mut self, history: usize) -> Result<(), InvariantViolation> {
         let of = &self.cluster_histories[history];
         let commits = self.leader_with_quorum(history).is_some();
@@ -344,7 +352,8 @@ impl Simulation {
             .collect();
         let mut best: Option<&(ServerId, MemberData)> = None;
         for candidate @ (server, log) in &running {
-            // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule below.
+            // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule
+            // below.
             if commits && log.log_length >= of.committed_entries {
                 continue;
             }
@@ -395,7 +404,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// The leader sends its log to the members that it reaches. Removed members exit, and new ones publish their names.
+    /// Simulates log replication: the leader sends its log to the members that it reaches. Removed members exit, and
+    /// new members publish their names.
     fn replicate_log(&mut self, history: usize) {
         let leads = self.leader_with_quorum(history);
         let reached: Vec<bool> = (0..self.machines.len())
@@ -449,14 +459,14 @@ impl Simulation {
         }
     }
 
-    /// Voters that run are one minor version apart at most.
+    /// Checks the invariant that running members are at most one minor version apart.
     fn check_version_skew(&self) -> Result<(), InvariantViolation> {
         for (history, of) in self.cluster_histories.iter().enumerate() {
             let minors = self
                 .running_members(history)
                 .filter_map(|(_, machine, log)| match machine.process_state {
-                    ProcessState::Running(wanted) if of.member_list().contains_key(&log.member_id) => {
-                        Some(wanted.minor_version)
+                    ProcessState::Running(desired) if of.member_list().contains_key(&log.member_id) => {
+                        Some(desired.minor_version)
                     }
                     _ => None,
                 });

@@ -1,11 +1,12 @@
-//! Stories that were written by hand, each for one rule.
+//! Scenarios that are spelled out instead of generated, each for one rule.
 
 use super::call_outcome::CallError;
 use super::scenario::{ApplyOutcome, Event, Fault, Scenario, ScenarioRunner, ScenarioStep};
 use super::{checks_only_invariants, etcd_scenario};
 use crate::core::membership::member::MemberRefusal;
 
-/// An option that stops one member may stop all of them.
+/// A rolling restart stops at the first member that fails, because an option that keeps one member from starting may do
+/// the same to all.
 #[test]
 fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
     for seed in 0..20 {
@@ -18,17 +19,18 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
             new_options_are_invalid: true,
             ..founds.clone()
         };
-        let story = Scenario {
+        let scenario = Scenario {
             is_k3s: seed % 2 == 0,
             ..etcd_scenario(seed, 5, vec![founds, rolls])
         };
-        let mut stage = ScenarioRunner::new(&story);
-        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
-        assert_eq!(stage.simulation.lock().event_counts["not back from its restart"], 1);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+        assert_eq!(runner.simulation.lock().event_counts["not back from its restart"], 1);
     }
 }
 
-/// One machine, a quorum or all are new, right after the founding or after another run.
+/// No second bootstrap happens when one machine, a quorum or all machines are replaced, either right after the
+/// bootstrap or after another run.
 #[test]
 fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
     for seed in 0..24 {
@@ -37,26 +39,35 @@ fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
             ..ScenarioStep::default()
         };
         let mask = [0b001, 0b011, 0b111][usize::try_from(seed % 3).unwrap()];
-        let mut acts = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
-        acts.push(ScenarioStep {
+        let mut steps = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
+        steps.push(ScenarioStep {
             event: Some(Event::Reinstall(mask)),
             ..applies
         });
-        let story = Scenario {
+        let scenario = Scenario {
             is_k3s: seed % 2 == 0,
-            ..etcd_scenario(seed, 3, acts)
+            ..etcd_scenario(seed, 3, steps)
         };
-        let mut stage = ScenarioRunner::new(&story);
-        let end = stage.run_scenario(&story).unwrap();
-        assert_eq!(end == ApplyOutcome::Converged, mask == 0b001, "{story:?}: {end:?}");
-        let world = stage.simulation.lock();
-        let recovered = world.event_counts.get("recovered as advised").copied().unwrap_or(0);
-        assert_eq!(recovered, usize::from(mask == 0b011 && !story.is_k3s), "{story:?}");
-        assert_eq!(world.cluster_histories.len(), 1 + recovered, "{story:?}");
+        let mut runner = ScenarioRunner::new(&scenario);
+        let end = runner.run_scenario(&scenario).unwrap();
+        assert_eq!(end == ApplyOutcome::Converged, mask == 0b001, "{scenario:?}: {end:?}");
+        let simulation = runner.simulation.lock();
+        let recovered = simulation
+            .event_counts
+            .get("recovered as advised")
+            .copied()
+            .unwrap_or(0);
+        assert_eq!(
+            recovered,
+            usize::from(mask == 0b011 && !scenario.is_k3s),
+            "{scenario:?}"
+        );
+        assert_eq!(simulation.cluster_histories.len(), 1 + recovered, "{scenario:?}");
     }
 }
 
-/// All members are stopped when their ports are to change, so no quorum can learn of the new ones. Random stories come to this once in thousands.
+/// All members are stopped when their peer ports are to change, so no quorum can record the new ports. Only one in
+/// thousands of random scenarios reaches this case.
 #[test]
 fn stopped_members_start_at_their_previous_ports() {
     let founds = ScenarioStep {
@@ -68,10 +79,10 @@ fn stopped_members_start_at_their_previous_ports() {
         faults: (0..3).map(|server| (0, Fault::StopService(server))).collect(),
         ..founds.clone()
     };
-    let story = etcd_scenario(1, 3, vec![founds, moves]);
-    let mut stage = ScenarioRunner::new(&story);
-    assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
-    let started = stage
+    let scenario = etcd_scenario(1, 3, vec![founds, moves]);
+    let mut runner = ScenarioRunner::new(&scenario);
+    assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+    let started = runner
         .simulation
         .lock()
         .event_counts
@@ -79,7 +90,8 @@ fn stopped_members_start_at_their_previous_ports() {
     assert!(started || checks_only_invariants(), "the story did not come to that");
 }
 
-/// Three of five servers are lost, and the fourth goes down while its member is stopped.
+/// A recovery does not proceed while another member may still run. In this scenario three of five servers are lost, and
+/// the fourth goes down while the recovery stops its member.
 #[test]
 fn a_recovery_waits_until_all_other_members_are_stopped() {
     for seed in 0..20 {
@@ -92,14 +104,15 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
             faults: vec![(0, Fault::CrashInNextScript(3))],
             ..founds.clone()
         };
-        let story = etcd_scenario(seed, 5, vec![founds, recovers]);
-        let mut stage = ScenarioRunner::new(&story);
-        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
-        assert_eq!(stage.simulation.lock().event_counts["recovered"], 1);
+        let scenario = etcd_scenario(seed, 5, vec![founds, recovers]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+        assert_eq!(runner.simulation.lock().event_counts["recovered"], 1);
     }
 }
 
-/// Terraform is killed after the create of the new object, and then the server is down: only the cluster tells whose its member is.
+/// Terraform is killed after it creates the new object, and then the server goes down. Only the cluster's record shows
+/// which object owns the member.
 #[test]
 fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
     let mut left = 0;
@@ -116,7 +129,7 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
             faults: vec![(0, Fault::PowerOff(1))],
             ..ScenarioStep::default()
         };
-        let story = etcd_scenario(
+        let scenario = etcd_scenario(
             step.into(),
             3,
             vec![
@@ -128,15 +141,15 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
                 goes_on,
             ],
         );
-        let mut stage = ScenarioRunner::new(&story);
-        if let Err(violation) = stage.run_scenario(&story) {
+        let mut runner = ScenarioRunner::new(&scenario);
+        if let Err(violation) = runner.run_scenario(&scenario) {
             panic!(
                 "killed at {step}: {violation}\n{}",
-                ScenarioRunner::replay_with_log(&story)
+                ScenarioRunner::replay_with_log(&scenario)
             );
         }
-        let world = stage.simulation.lock();
-        left += world
+        let simulation = runner.simulation.lock();
+        left += simulation
             .event_counts
             .get("left to the object that the cluster knows")
             .copied()
@@ -145,8 +158,8 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
     assert!(left > 0, "no story came to that");
 }
 
-/// The block of all members gets another name without `moved`. With a low `-parallelism` some deletes come before the plan of the cluster, and before
-/// the creates.
+/// The resource block of all members is renamed without a `moved` block. With a low `-parallelism`, some deletes come
+/// before the plan of the cluster, and before the creates.
 #[test]
 fn members_survive_the_renaming_of_their_resource_block() {
     let mut left_running = 0;
@@ -159,21 +172,22 @@ fn members_survive_the_renaming_of_their_resource_block() {
             renames_member_block: true,
             ..founds.clone()
         };
-        let story = etcd_scenario(seed as u64, 3, vec![founds, renames]);
-        let mut stage = ScenarioRunner::new(&story);
+        let scenario = etcd_scenario(seed as u64, 3, vec![founds, renames]);
+        let mut runner = ScenarioRunner::new(&scenario);
         assert_eq!(
-            stage.run_scenario(&story),
+            runner.run_scenario(&scenario),
             Ok(ApplyOutcome::Converged),
             "{}",
-            ScenarioRunner::replay_with_log(&story)
+            ScenarioRunner::replay_with_log(&scenario)
         );
-        let seen = std::mem::take(&mut stage.simulation.lock().event_counts);
-        left_running += seen.get("left running").copied().unwrap_or_default();
+        let observation = std::mem::take(&mut runner.simulation.lock().event_counts);
+        left_running += observation.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0 || checks_only_invariants(), "no story came to that");
 }
 
-/// A stopped member's data is copied to another server, and runs there. Random stories come to this once in thousands.
+/// A stopped member's data is copied to another server, and runs there. Only one in thousands of random scenarios
+/// reaches this case.
 #[test]
 fn data_that_runs_on_another_server_is_moved_back() {
     let mut moved_back = 0;
@@ -192,9 +206,9 @@ fn data_that_runs_on_another_server_is_moved_back() {
             faults: faults.into_iter().map(|fault| (0, fault)).collect(),
             ..founds.clone()
         };
-        let story = etcd_scenario(seed, 5, vec![founds, copies]);
-        let mut stage = ScenarioRunner::new(&story);
-        let end = stage.run_scenario(&story);
+        let scenario = etcd_scenario(seed, 5, vec![founds, copies]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        let end = runner.run_scenario(&scenario);
         assert!(
             matches!(
                 end,
@@ -202,7 +216,7 @@ fn data_that_runs_on_another_server_is_moved_back() {
             ),
             "{end:?}"
         );
-        moved_back += stage
+        moved_back += runner
             .simulation
             .lock()
             .event_counts
@@ -213,30 +227,34 @@ fn data_that_runs_on_another_server_is_moved_back() {
     assert!(moved_back > 0 || checks_only_invariants(), "no story came to that");
 }
 
-/// The leader lets the others restart first. So does the next leader, and they must not wait for each other.
+/// During a rolling restart, the leader lets the other members restart first. So does a newly elected leader, and the
+/// two must not wait for each other.
 #[test]
 fn a_rolling_restart_completes_despite_a_leader_change() {
     let founds = ScenarioStep {
         parallelism: 4,
         ..ScenarioStep::default()
     };
-    for (founders, moment) in (2..=3).flat_map(|founders| (0..100).map(move |moment| (founders, moment))) {
+    for (initial_members, moment) in
+        (2..=3).flat_map(|initial_members| (0..100).map(move |moment| (initial_members, moment)))
+    {
         let rolls = ScenarioStep {
             changes_options: true,
             faults: vec![(moment, Fault::LeaderChange)],
             ..founds.clone()
         };
-        let story = etcd_scenario(moment as u64, founders, vec![founds.clone(), rolls]);
-        let mut stage = ScenarioRunner::new(&story);
-        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged), "{moment}");
+        let scenario = etcd_scenario(moment as u64, initial_members, vec![founds.clone(), rolls]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged), "{moment}");
         assert!(
-            !stage.simulation.lock().event_counts.contains_key("no turn in time"),
+            !runner.simulation.lock().event_counts.contains_key("no turn in time"),
             "{moment}"
         );
     }
 }
 
-/// The data of one founder of two is replaced before the first election, so no member ever knows a leader.
+/// The data of one of two initial members is replaced with a copy before the first election, so no member ever knows a
+/// leader.
 #[test]
 fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
     let founds = ScenarioStep {
@@ -244,11 +262,11 @@ fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
         faults: vec![(30, Fault::CopyData(0, 1))],
         ..ScenarioStep::default()
     };
-    let story = Scenario {
+    let scenario = Scenario {
         bootstraps_from_snapshot: true,
         ..etcd_scenario(17_738_038_809_026_870_752, 2, vec![founds])
     };
-    let end = ScenarioRunner::new(&story).run_scenario(&story);
+    let end = ScenarioRunner::new(&scenario).run_scenario(&scenario);
     let Ok(ApplyOutcome::ApplyFailed(failed)) = &end else {
         panic!("{end:?}");
     };
@@ -258,7 +276,8 @@ fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
     assert!(copied, "{failed:?}");
 }
 
-/// The copy has entries of 3.5, and its original runs 3.7 by now.
+/// The copied data has log entries from etcd 3.5, while the member that it came from has been upgraded to 3.7, which
+/// can't read them.
 #[test]
 fn a_member_that_can_not_read_its_copied_data_is_replaced() {
     let founds = ScenarioStep {
@@ -282,12 +301,12 @@ fn a_member_that_can_not_read_its_copied_data_is_replaced() {
             faults: vec![(moment, Fault::StopService(4)), (7, Fault::CopyData(4, 5))],
             ..upgrades.clone()
         };
-        let story = etcd_scenario(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
-        let mut stage = ScenarioRunner::new(&story);
-        let end = stage.run_scenario(&story);
+        let scenario = etcd_scenario(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        let end = runner.run_scenario(&scenario);
         assert!(end.is_ok(), "{moment}: {end:?}");
         end == Ok(ApplyOutcome::Converged)
-            && stage
+            && runner
                 .simulation
                 .lock()
                 .event_counts
@@ -300,27 +319,28 @@ fn a_member_that_can_not_read_its_copied_data_is_replaced() {
     );
 }
 
-/// Two servers of another network can join only after the old members have restarted. That takes one apply, or two with `-parallelism=1`.
+/// Two servers in another network can join only after the existing members have restarted. That takes one apply, or two
+/// with `-parallelism=1`.
 #[test]
 fn a_cluster_grows_into_a_second_network() {
-    for (seed, founders) in (0..24).zip((1..=3).cycle()) {
+    for (seed, initial_members) in (0..24).zip((1..=3).cycle()) {
         let (parallelism, applies) = if seed % 2 == 0 { (10, 1) } else { (1, 2) };
-        let act = ScenarioStep {
+        let scenario_step = ScenarioStep {
             parallelism,
             ..ScenarioStep::default()
         };
-        let mut acts = vec![act; 1 + applies];
-        (acts[1].toggled_servers, acts[1].adds_second_network) = (0b11000, true);
-        let story = etcd_scenario(seed, founders, acts);
-        let mut stage = ScenarioRunner::new(&story);
-        stage.simulation.lock().event_log = Some(Vec::new());
+        let mut steps = vec![scenario_step; 1 + applies];
+        (steps[1].toggled_servers, steps[1].adds_second_network) = (0b11000, true);
+        let scenario = etcd_scenario(seed, initial_members, steps);
+        let mut runner = ScenarioRunner::new(&scenario);
+        runner.simulation.lock().event_log = Some(Vec::new());
         assert_eq!(
-            stage.run_scenario(&story),
+            runner.run_scenario(&scenario),
             Ok(ApplyOutcome::Converged),
             "{}",
-            ScenarioRunner::replay_with_log(&story)
+            ScenarioRunner::replay_with_log(&scenario)
         );
-        let told = stage.simulation.lock().event_log.take().unwrap();
+        let told = runner.simulation.lock().event_log.take().unwrap();
         let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();
         let are_expected = failed.iter().all(|line| line.contains("RestartFirst"));
         assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");

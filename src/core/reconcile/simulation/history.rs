@@ -1,5 +1,5 @@
-//! A model of one cluster's replicated log: its length and its member lists. It has only committed entries, so a leader without all of it has lost
-//! writes.
+//! A model of one cluster's replicated log: its length and its member lists. It has only committed entries, so a leader
+//! without all of it has lost writes.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,24 @@ pub(super) type MemberId = u32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemberEntry {
-    /// The server of its peer URL.
+    /// The server that the member's peer URL points to.
     pub server: ServerId,
-    /// Its peer URLs, by their ports: one bit each.
+    /// The member's peer URLs, as a bit mask with one bit for each port.
     pub peer_url_mask: u16,
     pub is_voter: bool,
-    /// Whether it has said its name.
+    /// Whether the member has started and published its name to the cluster.
     pub has_started: bool,
-    /// Whether its peer URL is still the address from before its adoption.
+    /// Whether the member's peer URL still has the IP address from before its adoption, instead of its name.
     pub has_pre_adoption_url: bool,
 }
 
-/// The peer URL with this port.
+/// Returns the bit that represents the peer URL with this port in [`MemberEntry::peer_url_mask`].
 pub(super) fn peer_url_bit(port: u8) -> u16 {
     1 << port
 }
 
 impl MemberEntry {
-    /// Whether the others dial it at this port.
+    /// Whether one of the member's peer URLs has this port, so that its peers dial it there.
     pub(super) fn has_peer_port(&self, port: u8) -> bool {
         self.peer_url_mask & peer_url_bit(port) != 0
     }
@@ -40,34 +40,35 @@ pub(super) fn voters(list: &MemberEntries) -> impl Iterator<Item = (MemberId, &M
     list.iter().filter(|(_, one)| one.is_voter).map(|(id, one)| (*id, one))
 }
 
+/// The committed history of one simulated cluster: the length of its log, its member lists, and its leader.
 #[derive(Debug)]
 pub(super) struct ClusterHistory {
-    /// The token that it was founded with, and the peer URLs: both make its ID.
+    /// The token that the cluster was bootstrapped with. The token and the initial peer URLs together determine the
+    /// cluster's ID.
     pub token: u32,
     pub initial_members: PeerPorts,
-    /// The member lists, each from a length of the log on.
+    /// Each version of the member list, with the log length from which it applies.
     member_lists: Vec<(usize, MemberEntries)>,
-    /// How many entries are committed.
+    /// The number of committed log entries.
     pub committed_entries: usize,
-    /// The leader, if it still leads.
+    /// The ID of the current leader, or `None` if the cluster has no leader.
     pub leader: Option<MemberId>,
-    /// Whether it ever had a leader.
     pub ever_had_leader: bool,
-    /// Whether nothing is left of it, by accident or on request.
+    /// Whether the cluster no longer exists, because it was lost, replaced or destroyed.
     pub is_defunct: bool,
-    /// The minor version whose format its members' data has, once a leader has set it.
+    /// The minor version of the members' data format, or `None` until a leader has set it.
     pub storage_minor_version: Option<u64>,
-    /// The minor version that it is being downgraded to.
+    /// The minor version that the cluster is being downgraded to, if a downgrade is in progress.
     pub downgrade_target: Option<u64>,
-    /// The process that has the lock in it.
+    /// The provider process that holds the cluster's lock, if any.
     pub lock_holder: Option<u32>,
-    /// The objects of Terraform's that members belong to, as far as the cluster was told.
+    /// The Terraform object that owns each member, as recorded in the cluster.
     pub recorded_owners: BTreeMap<(MemberId, ServerId), TerraformObjectId>,
 }
 
 impl ClusterHistory {
-    /// One that is founded now.
-    pub(super) fn new(token: u32, founders: &PeerPorts) -> Self {
+    /// Creates the history of a newly bootstrapped cluster, with these initial members as voters.
+    pub(super) fn new(token: u32, initial_members: &PeerPorts) -> Self {
         let founder = |(server, port): (&ServerId, &u8)| {
             let listed = MemberEntry {
                 server: *server,
@@ -80,8 +81,8 @@ impl ClusterHistory {
         };
         Self {
             token,
-            initial_members: founders.clone(),
-            member_lists: vec![(1, founders.iter().map(founder).collect())],
+            initial_members: initial_members.clone(),
+            member_lists: vec![(1, initial_members.iter().map(founder).collect())],
             committed_entries: 1,
             leader: None,
             ever_had_leader: false,
@@ -93,7 +94,7 @@ impl ClusterHistory {
         }
     }
 
-    /// The member list that a member with so much of the log uses.
+    /// Returns the member list as it is known to a member whose log has `length` entries.
     pub(super) fn member_list_at(&self, length: usize) -> &MemberEntries {
         let known = self.member_lists.iter().rev().find(|(from, _)| *from <= length);
         &known.unwrap_or(&self.member_lists[0]).1
@@ -103,7 +104,7 @@ impl ClusterHistory {
         &self.member_lists[self.member_lists.len() - 1].1
     }
 
-    /// How many voters are a quorum.
+    /// Returns the number of voters that form a quorum in the current member list.
     pub(super) fn quorum_size(&self) -> usize {
         quorum(voters(self.member_list()).count())
     }
@@ -118,7 +119,7 @@ impl ClusterHistory {
     }
 }
 
-/// The ID that a founder has.
+/// Returns the member ID that a server gets as one of the cluster's initial members.
 pub(super) fn initial_member_id(server: ServerId) -> MemberId {
     MemberId::try_from(server).unwrap_or(MemberId::MAX)
 }

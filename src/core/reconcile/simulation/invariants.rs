@@ -1,4 +1,5 @@
-//! The invariants that must hold whenever the provider acts. They are checked before etcd's own checks, which would hide some violations.
+//! The invariants that must hold whenever the provider acts. They are checked before etcd's own checks, which would
+//! hide some violations.
 
 use super::etcd::{InvariantViolation, Simulation, Survey};
 use super::history::{ClusterHistory, MemberId, voters};
@@ -7,12 +8,14 @@ use crate::core::membership::quorum;
 use crate::core::reconcile::cluster::{ClusterChange, ClusterOutcome, ObservedFleet, ReconcileClusterError};
 
 impl Simulation {
-    /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
+    /// Whether the survey reflects everything that has happened so far. Some invariants apply only then, since the
+    /// provider is not at fault if a server fails after it was observed.
     fn is_survey_current(&self, survey: &Survey) -> bool {
         survey.was_settled && survey.fault_count == self.fault_count
     }
 
-    /// The clusters that a member of this server is one of, with its ID there.
+    /// Returns the index of the active cluster that lists this server's member, and the member's ID. Returns `None` if
+    /// there is no such cluster, or if the server's data is a copy.
     fn active_membership(&self, server: ServerId) -> Option<(usize, MemberId)> {
         let log = self.machines[server]
             .data
@@ -23,7 +26,8 @@ impl Simulation {
             .then_some((log.history_index, log.member_id))
     }
 
-    /// Before a member is started or restarted with the data that its server has. Two processes with one ID can vote twice.
+    /// Checks that starting or restarting a member with the data on its server does not run two processes with one
+    /// member ID, which could vote twice.
     pub(super) fn check_start_invariants(
         &self,
         server: ServerId,
@@ -32,7 +36,7 @@ impl Simulation {
         let Some(survey) = survey.filter(|survey| self.is_survey_current(survey)) else {
             return Ok(());
         };
-        // One that runs and does not answer can't be told from others. Two run already.
+        // A copy that runs and does not respond can't be told from other members. Two run already.
         let is_known = !self.machines[server].is_running() || survey.servers_running_copies.contains_key(&server);
         if self.has_copied_data(server) && is_known {
             return Err(format!("s{server} is started with the data of another member"));
@@ -55,7 +59,8 @@ impl Simulation {
         }
     }
 
-    /// Before a running member is restarted. `survey`: the other members' last answers.
+    /// Checks that a running member may be restarted: no earlier restart has failed, the lock is held, the others keep
+    /// the quorum, and the voters' data agrees. `survey` is the last survey of the members.
     pub(super) fn check_restart_invariants(
         &mut self,
         server: ServerId,
@@ -88,11 +93,11 @@ impl Simulation {
             .map(|(other, _)| other)
             .filter(|other| *other != id)
             .collect();
-        let well = others.iter().filter(|other| self.is_healthy(history, **other)).count();
+        let healthy = others.iter().filter(|other| self.is_healthy(history, **other)).count();
         let all = others.len() + 1;
-        if well < quorum(all) && (self.must_keep_three_voters || all > 2 || well < others.len()) {
+        if healthy < quorum(all) && (self.must_keep_three_voters || all > 2 || healthy < others.len()) {
             return Err(format!(
-                "s{server} is restarted, and {well} of {all} voters stay healthy"
+                "s{server} is restarted, and {healthy} of {all} voters stay healthy"
             ));
         }
         // etcd's check at the start would end it.
@@ -101,14 +106,15 @@ impl Simulation {
         {
             return Err(format!("s{server} is restarted, and the data of {damaged:?} differs"));
         }
-        if self.cluster_histories[history].leader == Some(id) && well > 0 {
+        if self.cluster_histories[history].leader == Some(id) && healthy > 0 {
             self.count_event("leader restarted");
         }
         self.count_event("restart");
         Ok(())
     }
 
-    /// Before a member is taken out of the list.
+    /// Checks that a member may be removed from the member list: the lock is held, and the remaining voters have a
+    /// healthy quorum.
     pub(super) fn check_removal_invariants(
         &mut self,
         history: usize,
@@ -131,10 +137,10 @@ impl Simulation {
             .map(|(other, _)| other)
             .filter(|other| *other != id)
             .collect();
-        let well = rest.iter().filter(|other| self.is_healthy(history, **other)).count();
-        if self.is_survey_current(survey) && well < quorum(rest.len()) {
+        let healthy = rest.iter().filter(|other| self.is_healthy(history, **other)).count();
+        if self.is_survey_current(survey) && healthy < quorum(rest.len()) {
             return Err(format!(
-                "s{} is taken out, and {well} of {} voters stay healthy",
+                "s{} is taken out, and {healthy} of {} voters stay healthy",
                 own.server,
                 rest.len()
             ));
@@ -143,7 +149,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Before a member's peer URLs are changed.
+    /// Checks that the cluster's lock is held when a member's peer URLs are changed.
     pub(super) fn check_url_update_invariants(&self, server: ServerId, locked: bool) -> Result<(), InvariantViolation> {
         match locked {
             true => Ok(()),
@@ -151,7 +157,7 @@ impl Simulation {
         }
     }
 
-    /// Before a learner is added, or made a voter.
+    /// Checks that a learner may be added or promoted: the lock is held, and the cluster has at most one learner.
     pub(super) fn check_join_invariants(
         &mut self,
         history: usize,
@@ -168,7 +174,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// The servers of all members in the list of the cluster that lives.
+    /// Returns the servers of all members in the member list of the active cluster.
     pub(super) fn listed_servers(&self) -> ServerSet {
         let lives = self
             .cluster_histories
@@ -180,7 +186,8 @@ impl Simulation {
             .collect()
     }
 
-    /// Before a member's data is moved away.
+    /// Checks that a member's data may be moved aside: the member is not in an active cluster's member list, unless the
+    /// whole cluster is being destroyed.
     pub(super) fn check_data_removal_invariants(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         match self.active_membership(server) {
             Some((history, _)) if self.is_tearing_down => {
@@ -194,11 +201,12 @@ impl Simulation {
         }
     }
 
-    /// Before a permit is left on a server. Two runs may issue the same one.
+    /// Checks that a bootstrap permit may be written: the cluster never had an observed quorum, and no other active
+    /// cluster still has data. Two runs may issue the same permit.
     pub(super) fn check_bootstrap_invariants(
         &self,
         token: u32,
-        founders: &PeerPorts,
+        initial_members: &PeerPorts,
     ) -> Result<(), InvariantViolation> {
         if self.tokens_with_observed_quorum.contains(&token) {
             return Err("a cluster that had a quorum is founded again".to_owned());
@@ -208,7 +216,7 @@ impl Simulation {
             logs.any(|log| log.history_index == history)
         };
         let of = self.cluster_histories.iter().enumerate();
-        let same = |of: &ClusterHistory| of.token == token && of.initial_members == *founders;
+        let same = |of: &ClusterHistory| of.token == token && of.initial_members == *initial_members;
         let mut led = of.filter(|(history, of)| of.ever_had_leader && !of.is_defunct && held(*history) && !same(of));
         match led.next() {
             Some((_, of)) => Err(format!(
@@ -219,11 +227,12 @@ impl Simulation {
         }
     }
 
-    /// Before views are written. `look`: the observed state of the servers. `previous`: the cluster's previous servers.
+    /// Checks that the views, and the permits if `permits` is true, may be written to the servers. `observations` is
+    /// the observed state of the servers, and `previous` has the cluster's servers before the change.
     pub(super) fn check_view_write_invariants(
         &mut self,
         change: &ClusterChange,
-        look: Option<&ObservedFleet>,
+        observations: Option<&ObservedFleet>,
         permits: bool,
         previous: Option<&ServerSet>,
     ) -> Result<(), InvariantViolation> {
@@ -233,14 +242,14 @@ impl Simulation {
             .copied()
             .filter(|server| !change.servers.contains_key(&format!("s{server}")))
             .collect();
-        // A server without data may leave while no quorum answers. Its member never started, or can't come back.
+        // A server without data may leave while no quorum responds. Its member never started, or can't come back.
         let holds_data = |server: &&ServerId| self.machines[**server].data.is_some();
         if let Some(server) = self.listed_servers().intersection(&leaving).find(holds_data) {
             return Err(format!(
                 "s{server} leaves the map, and its member is in the member list"
             ));
         }
-        let Some(look) = look else {
+        let Some(observations) = observations else {
             let known = !permits
                 && leaving.is_empty()
                 && change.new_or_moved_servers.is_empty()
@@ -249,26 +258,31 @@ impl Simulation {
                 .then_some(())
                 .ok_or("views are written before the servers were observed".to_owned());
         };
-        for (name, seen) in &look.desired_servers {
-            let Ok(seen) = seen else {
+        for (name, observation) in &observations.desired_servers {
+            let Ok(observation) = observation else {
                 if permits {
                     return Err(format!("permits are left, and {name} was not reached"));
                 }
                 continue;
             };
-            if seen.machine.member_name.as_ref().is_some_and(|member| member != name) {
+            if observation
+                .machine
+                .member_name
+                .as_ref()
+                .is_some_and(|member| member != name)
+            {
                 return Err(format!(
                     "views lead to the machine of {:?} for {name}",
-                    seen.machine.member_name
+                    observation.machine.member_name
                 ));
             }
-            let is_clean = seen.contents.member_data_dir.is_none() && !seen.member_is_running;
+            let is_clean = observation.contents.member_data_dir.is_none() && !observation.member_is_running;
             if permits && !is_clean {
                 return Err(format!("permits are left, and {name} holds data"));
             }
             let tried = (change.new_or_moved_servers.contains(name) && is_clean)
                 || change.servers_with_new_peer_port.contains(name);
-            if tried && !seen.contents.ports_in_use.is_empty() {
+            if tried && !observation.contents.ports_in_use.is_empty() {
                 return Err(format!("the port of {name} is taken, and its view is written"));
             }
         }
@@ -283,7 +297,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Notes what came of a change of the cluster.
+    /// Logs the outcome of a cluster's create or update, and counts the kind of its refusal for the coverage checks.
     pub(super) fn record_cluster_outcome(&mut self, done: &ClusterOutcome<()>) {
         self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.error, done.failed_writes));
         match &done.error {

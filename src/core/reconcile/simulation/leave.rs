@@ -1,4 +1,5 @@
-//! Performs the steps of a member's leaving on simulated servers. The loop is the one that ships: [`crate::core::reconcile::leave`].
+//! Performs the steps of removing a member on simulated servers, for the production loop in
+//! [`crate::core::reconcile::leave`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,15 +28,16 @@ pub(super) struct RemovalBackend<'a> {
     pub simulation: &'a SharedSimulation,
     pub process: &'a ProviderProcess,
     pub server: ServerId,
-    /// The cluster as the member's state has it.
+    /// The servers of the cluster, according to the member's state.
     pub cluster_servers: &'a ServerSet,
-    /// The object of Terraform's that is deleted.
+    /// The identity of the Terraform object that is being deleted.
     pub object_id: &'a TerraformObjectId,
     pub limits: CallLimits,
 }
 
 impl RemovalBackend<'_> {
-    /// Takes it out of its cluster, and off its server.
+    /// Runs the production loop that removes the member from its cluster and from its server, and returns the outcome
+    /// of the delete.
     pub(super) async fn run(&self, delete_reason: DeleteReason, cluster_plan: ClusterPlan) -> CallOutcome {
         let desired = RemovalRequest {
             server: server_name(self.server),
@@ -55,16 +57,16 @@ impl RemovalBackend<'_> {
 }
 
 impl ProviderProcess {
-    pub(super) fn limits_with_timeout(&self, within: Duration) -> CallLimits {
+    pub(super) fn limits_with_timeout(&self, timeout: Duration) -> CallLimits {
         CallLimits {
-            deadline: Instant::now() + within,
+            deadline: Instant::now() + timeout,
             stop_token: self.stop_token.clone(),
         }
     }
 }
 
 impl Survey {
-    /// The servers by the IDs of their members.
+    /// Returns the name of each listed member's server, by member ID.
     pub(super) fn server_names_by_id(&self) -> BTreeMap<u64, String> {
         let names = self
             .member_list
@@ -73,7 +75,8 @@ impl Survey {
         names.collect()
     }
 
-    /// The list as a state that has these servers sees it.
+    /// Converts the survey into the member list that the decisions take. Members on servers outside `servers`, the
+    /// servers in Terraform's state, are marked as unknown.
     pub(super) fn to_member_list(&self, servers: &ServerSet) -> MemberList {
         let entry = |(id, one): (&u32, &super::history::MemberEntry)| MemberListEntry {
             id: u64::from(*id),
@@ -112,7 +115,8 @@ impl ClusterLock for HeldLock {
 }
 
 impl SharedSimulation {
-    /// Asks etcd for a change of the member list. `ask` returns whether etcd made it. Now and then an answer is lost.
+    /// Repeats a change of the member list until it is confirmed. `ask` makes the request, and returns whether the
+    /// simulated etcd applied it. Some responses are lost at random.
     pub(super) async fn retry_until_confirmed<M: Future<Output = ()>>(
         &self,
         limits: &CallLimits,
@@ -122,10 +126,10 @@ impl SharedSimulation {
         let made = AtomicBool::new(false);
         let request = || async {
             self.simulate_latency().await;
-            let mut world = self.lock();
-            let done = ask(&mut world).map_err(|violation| world.record_violation(violation))?;
+            let mut simulation = self.lock();
+            let done = ask(&mut simulation).map_err(|violation| simulation.record_violation(violation))?;
             made.fetch_or(done, Ordering::Relaxed);
-            (done && !world.rng.one_in(8)).then_some(()).ok_or(())
+            (done && !simulation.rng.one_in(8)).then_some(()).ok_or(())
         };
         let is_listed = |_| async {
             (!self.lock().rng.one_in(8))
@@ -140,7 +144,7 @@ impl SharedSimulation {
             })
     }
 
-    /// Takes the lock of the cluster that was surveyed, or waits for it.
+    /// Acquires the lock of the surveyed cluster, and retries until the deadline while it is not available.
     pub(super) async fn acquire_cluster_lock(
         &self,
         process: &ProviderProcess,
@@ -170,15 +174,16 @@ impl EtcdAdmin for RemovalBackend<'_> {
     type Lock = HeldLock;
     type Error = CallError;
 
-    /// Asked with a certificate that is borrowed from any server that has one.
+    /// Surveys the members with a client certificate that is borrowed from a server. Returns `None` if no reachable
+    /// server has one.
     async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, CallError> {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
-        let mut asked = self.cluster_servers.iter().map(|server| &world.machines[*server]);
+        let simulation = self.simulation.lock();
+        let mut asked = self.cluster_servers.iter().map(|server| &simulation.machines[*server]);
         if !asked.any(|machine| machine.is_up && machine.installed_settings.is_some()) {
             return Ok(None);
         }
-        Ok(world.survey(self.cluster_servers, surveying_server(own)))
+        Ok(simulation.survey(self.cluster_servers, surveying_server(own)))
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
@@ -207,24 +212,24 @@ impl RemoveMember for RemovalBackend<'_> {
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
         self.simulation.lock().cancel_k3s_join(self.server);
-        let remove = |world: &mut Simulation| {
-            world.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.member_list.keys()));
-            let locked = world.has_lock(survey.history_index, self.process.id);
-            if let Err(violation) = world.check_removal_invariants(survey.history_index, id, survey, locked) {
-                world.record_violation(violation);
+        let remove = |simulation: &mut Simulation| {
+            simulation.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.member_list.keys()));
+            let locked = simulation.has_lock(survey.history_index, self.process.id);
+            if let Err(violation) = simulation.check_removal_invariants(survey.history_index, id, survey, locked) {
+                simulation.record_violation(violation);
             }
-            let owner = world
+            let owner = simulation
                 .member_owners
                 .get(&(survey.history_index, id, self.server))
                 .cloned();
-            let owner = owner.filter(|owner| !world.objects_with_unrecorded_claim.contains(owner));
+            let owner = owner.filter(|owner| !simulation.objects_with_unrecorded_claim.contains(owner));
             if survey.own_id == Some(id) && is_superseded_by_newer_object(Some(self.object_id), owner.as_ref()) {
-                world.record_violation(format!(
+                simulation.record_violation(format!(
                     "the member of s{} is removed for an object that it does not belong to",
                     self.server
                 ));
             }
-            Ok(world.remove_member(survey.history_index, id))
+            Ok(simulation.remove_member(survey.history_index, id))
         };
         self.simulation
             .retry_until_confirmed(&self.limits, remove, || async {})
@@ -238,7 +243,7 @@ impl Fleet for RemovalBackend<'_> {
 
     async fn unused_servers(&self, asked: &BTreeSet<String>) -> UnusedServers {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
+        let simulation = self.simulation.lock();
         let holds_none = |machine: &Machine| {
             machine.is_up
                 && (machine.left_running
@@ -246,10 +251,10 @@ impl Fleet for RemovalBackend<'_> {
         };
         let without = parse_server_names(asked)
             .into_iter()
-            .filter(|one| holds_none(&world.machines[*one]));
+            .filter(|one| holds_none(&simulation.machines[*one]));
         let without: ServerSet = without.collect();
         UnusedServers {
-            has_stopped_member: without.iter().any(|one| world.machines[*one].is_stopped_with_data),
+            has_stopped_member: without.iter().any(|one| simulation.machines[*one].is_stopped_with_data),
             servers: without.into_iter().map(server_name).collect(),
         }
     }
@@ -265,28 +270,32 @@ impl Backend for RemovalBackend<'_> {
     }
 
     fn report_wait(&self, refusal: &LeavingRefusal) {
-        let mut world = self.simulation.lock();
-        world.log_event(|| format!("s{} waits: {refusal:?}", self.server));
+        let mut simulation = self.simulation.lock();
+        simulation.log_event(|| format!("s{} waits: {refusal:?}", self.server));
         if matches!(refusal, LeavingRefusal::OthersNotJoinedYet { .. }) {
-            world.count_event("waited for a successor");
+            simulation.count_event("waited for a successor");
         }
     }
 
-    /// Its own server was asked before, if it is up.
+    /// Whether another Terraform object owns the member, according to this process or to the cluster. The caller has
+    /// already checked the member's own server, if it is up.
     async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, CallError> {
         self.simulation.simulate_latency().await;
         if let Some(newest) = self.process.newest_object(self.server) {
             return Ok(newest != *self.object_id);
         }
-        let mut world = self.simulation.lock();
+        let mut simulation = self.simulation.lock();
         let Some((history, id)) = survey.and_then(|survey| Some((survey.history_index, survey.own_id?))) else {
             return Ok(false);
         };
-        let known = world.cluster_histories[history].recorded_owners.get(&(id, self.server));
-        let other = !world.machines[self.server].is_up && is_superseded_by_newer_object(Some(self.object_id), known);
+        let known = simulation.cluster_histories[history]
+            .recorded_owners
+            .get(&(id, self.server));
+        let other =
+            !simulation.machines[self.server].is_up && is_superseded_by_newer_object(Some(self.object_id), known);
         if other {
-            world.count_event("left to the object that the cluster knows");
-            world.servers_skipped_by_delete.insert(self.server);
+            simulation.count_event("left to the object that the cluster knows");
+            simulation.servers_skipped_by_delete.insert(self.server);
         }
         Ok(other)
     }
@@ -297,48 +306,49 @@ impl Backend for RemovalBackend<'_> {
 
     async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), CallError> {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        world.log_event(|| format!("s{} off its server: {how:?}", self.server));
-        if *how == LeaveDecision::LeaveRunning && world.machines[self.server].is_running() {
-            world.count_event("left running");
-            world.machines[self.server].set_owner(None);
-            world.machines[self.server].left_running = true;
+        let mut simulation = self.simulation.lock();
+        simulation.log_event(|| format!("s{} off its server: {how:?}", self.server));
+        if *how == LeaveDecision::LeaveRunning && simulation.machines[self.server].is_running() {
+            simulation.count_event("left running");
+            simulation.machines[self.server].set_owner(None);
+            simulation.machines[self.server].left_running = true;
             // Its object is gone, so the delete of a deposed one takes the member from no other object.
-            world.member_owners.retain(|_, owner| owner != self.object_id);
+            simulation.member_owners.retain(|_, owner| owner != self.object_id);
         } else if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
             let everyone: BTreeSet<String> = self.cluster_servers.iter().copied().map(server_name).collect();
             let together = self.process.session.member_changes.are_all_leaving(&everyone);
-            world.count_event(if together { "stopped together" } else { "left to rest" });
-            // No turn is taken for it: the member that has one may have looked before.
-            world.fault_count += 1;
-            stop_and_keep_data(&mut world, self.server);
+            simulation.count_event(if together { "stopped together" } else { "left to rest" });
+            // No turn is taken for it: the member that has the turn may have surveyed earlier.
+            simulation.fault_count += 1;
+            stop_and_keep_data(&mut simulation, self.server);
         } else {
-            uninstall_member(&mut world, self.server);
-            let machine = &mut world.machines[self.server];
+            uninstall_member(&mut simulation, self.server);
+            let machine = &mut simulation.machines[self.server];
             machine.has_bootstrapped_marker |= machine.is_up && *how == LeaveDecision::RemoveAndStop;
         }
         Ok(())
     }
 }
 
-/// Stopped, with its data where it is.
-fn stop_and_keep_data(world: &mut Simulation, server: ServerId) {
-    let machine = &mut world.machines[server];
+/// Stops the member on a server that is up, and leaves its data in place.
+fn stop_and_keep_data(simulation: &mut Simulation, server: ServerId) {
+    let machine = &mut simulation.machines[server];
     if machine.is_up {
         machine.stop_and_keep_data();
     }
-    world.has_unsettled_changes = true;
+    simulation.has_unsettled_changes = true;
 }
 
-/// A server that can't be reached is left as it is, with a warning.
-fn uninstall_member(world: &mut Simulation, server: ServerId) {
-    if world.listed_servers().contains(&server) {
-        world.record_violation(format!("s{server} has left, and is in the member list"));
+/// Removes a member's files and data from its server, and checks that the member has left the member list. An
+/// unreachable server is left unchanged, for which the real provider warns.
+fn uninstall_member(simulation: &mut Simulation, server: ServerId) {
+    if simulation.listed_servers().contains(&server) {
+        simulation.record_violation(format!("s{server} has left, and is in the member list"));
     }
-    if world.machines[server].is_up {
-        if let Err(violation) = world.check_data_removal_invariants(server) {
-            world.record_violation(violation);
+    if simulation.machines[server].is_up {
+        if let Err(violation) = simulation.check_data_removal_invariants(server) {
+            simulation.record_violation(violation);
         }
-        world.machines[server].remove_member();
+        simulation.machines[server].remove_member();
     }
 }

@@ -9,51 +9,52 @@ use crate::core::membership::member_state::{MemberObservation, MemberState, Star
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::rollback::RollbackRecord;
 
-/// A server, by its number.
+/// The number of a simulated server, which is its index in [`Simulation::machines`].
 pub(super) type ServerId = usize;
 pub(super) type ServerSet = BTreeSet<ServerId>;
 
 pub(super) type AddressesByServer = BTreeMap<ServerId, u8>;
 
-/// The ports at which the members of servers listen for peers.
+/// The port on which each server's member listens for peers.
 pub(super) type PeerPorts = BTreeMap<ServerId, u8>;
 
-/// A member's desired minor version, options and port.
+/// The settings of a simulated member: its minor version, options and peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MemberSettings {
-    /// 6 for etcd 3.6.
+    /// The minor version of etcd, such as 6 for etcd 3.6.
     pub minor_version: u64,
-    /// Represents all options whose change needs a restart.
+    /// One number that represents all options whose change needs a restart.
     pub options: u32,
-    /// Where it listens for peers.
+    /// The port on which the member listens for peers.
     pub peer_port: u8,
-    /// Whether it also listens at a public address.
+    /// Whether the member also listens on a public address.
     pub listens_publicly: bool,
 }
 
+/// The data directory of a simulated member: its identity, and its copy of the cluster's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemberData {
-    /// The cluster that it is of, as a place in `World::histories`.
+    /// The cluster that the data belongs to, as an index into `Simulation::cluster_histories`.
     pub history_index: usize,
     pub member_id: MemberId,
-    /// Whether one of its values differs from the history's.
+    /// Whether a value in the member's database differs from what the cluster committed.
     pub has_corrupt_value: bool,
     pub file_state: DataFileState,
-    /// How much of the history it holds.
+    /// The number of the cluster's committed log entries that the member has.
     pub log_length: usize,
-    /// The minor version whose format it has: an older one does not start.
+    /// The minor version of the data's format. An older etcd does not start with this data.
     pub storage_minor_version: u64,
-    /// It holds entries of 3.5, which 3.7 can't read.
+    /// Whether the log has entries from etcd 3.5, which 3.7 can't read.
     pub has_v3_5_entries: bool,
 }
 
-/// Whether etcd can read the files of a log.
+/// Whether etcd can read the files of a member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DataFileState {
     Readable,
-    /// No start has shown it yet.
+    /// The files are damaged, but no start of etcd has revealed that yet.
     DamagedUndetected,
-    /// The last start failed on them.
+    /// The files are damaged, and the last start of etcd failed because of them.
     DamagedAndStartFailed,
 }
 
@@ -69,88 +70,89 @@ impl MemberData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProcessState {
     Stopped,
-    /// It ended with an error, and is not started again.
+    /// The process exited with an error, and is not restarted.
     Failed,
-    /// It ended, and is about to be started again.
+    /// The process exited, and is about to be restarted automatically.
     Crashed,
-    /// It runs, started from these files.
+    /// The process is running, with the settings that it was started with.
     Running(MemberSettings),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
-    /// Whether it runs and can be reached over SSH.
+    /// Whether the machine is powered on and reachable over SSH.
     pub is_up: bool,
-    /// The user has given it up, and keeps it off.
+    /// Whether the user has given the machine up, and keeps it powered off.
     pub is_permanently_lost: bool,
-    /// Its etcd reaches the servers in the same place.
+    /// The network partition that the machine is in. Its etcd reaches only the servers in the same partition.
     pub network_partition: u8,
-    /// A script on it is cut off half-way by the machine's going down.
+    /// Whether the machine will go down in the middle of the next script that runs on it.
     pub crashes_in_next_script: bool,
-    /// The next view can't be written there.
+    /// Whether the disk is full, so that the next write of the server's view fails.
     pub is_disk_full: bool,
-    /// Another process has the port that its member is to have.
+    /// Whether another process is using the port that the member needs.
     pub is_peer_port_taken: bool,
-    /// The snapshot to found from lies there, and it is told to found from it.
+    /// Whether the snapshot to bootstrap from has been uploaded to the machine.
     pub has_snapshot: bool,
     pub bootstraps_from_snapshot: bool,
-    /// Its permit is for a cluster of its member alone, from the snapshot of a rollback.
+    /// Whether the machine's permit is for a single-member cluster from the snapshot of a rollback.
     pub has_rollback_permit: bool,
-    /// What a rollback has recorded there.
+    /// The record that a rollback has written on the machine, if any.
     pub rollback_record: Option<RollbackRecord>,
-    /// The files in `/etc/etcd/<cluster>`.
+    /// The cluster token in `/etc/etcd/<cluster>`. The fields that follow model the other files there.
     pub token: Option<u32>,
-    /// The file of the token was emptied. It counts as long as there is no token.
+    /// Whether the token file was emptied. The flag has an effect only while `token` is `None`.
     pub token_file_is_damaged: bool,
-    /// The object of Terraform's that its member belongs to.
+    /// The Terraform object that owns the machine's member, if any.
     pub owning_object: Option<TerraformObjectId>,
     pub bootstrap_permit: Option<u32>,
-    /// The peers that the permit was issued for.
+    /// The peers that the bootstrap permit was issued for.
     pub bootstrap_permit_peers: PeerPorts,
     pub join_permit: Option<MemberEntries>,
-    /// `initial-cluster` of `founding.yaml`.
+    /// The peers in `initial-cluster` of `founding.yaml`, the configuration for the bootstrap.
     pub bootstrap_peers: PeerPorts,
-    /// The mark that the cluster was founded.
+    /// Whether the machine has the marker file that says that the cluster was bootstrapped.
     pub has_bootstrapped_marker: bool,
     pub installed_settings: Option<MemberSettings>,
-    /// `initial-cluster` of `etcd.yaml`.
+    /// The peers in `initial-cluster` of `etcd.yaml`, the regular configuration.
     pub configured_peers: PeerPorts,
     pub is_service_enabled: bool,
     pub restart_pending: bool,
-    /// The process of the provider after whose restart it did not come back.
+    /// The provider process that restarted the member, if the member did not come back from that restart.
     pub failed_restart_by: Option<u32>,
-    /// No object of Terraform's has its member, which was left running since the cluster may stay.
+    /// Whether a delete left the member running without an owning Terraform object, because the cluster may continue to
+    /// exist.
     pub left_running: bool,
-    /// Its member was the last one of its cluster, and stopped with its data left in place.
+    /// Whether a delete stopped the member as one of the last of its cluster, and left its data in place.
     pub is_stopped_with_data: bool,
-    /// How often the others had to reach it at another address.
+    /// The machine's address, modeled as the number of times that it has changed.
     pub address: u8,
-    /// The cluster's block in the hosts file: by which address it reaches each other one.
+    /// The cluster's entries in the machine's hosts file: the address at which it dials each other server.
     pub hosts_entries: AddressesByServer,
-    /// The CA that its member trusts. Each rotation has a higher number.
+    /// The number of the CA that the member trusts. Each rotation increases the number.
     pub ca_generation: u32,
-    /// Servers whose connections with its etcd are stale: they lead to previous addresses.
+    /// The servers to which this machine's etcd has stale connections, which lead to their previous addresses.
     pub stale_peers: ServerSet,
     pub data: Option<MemberData>,
-    /// Its running etcd writes to files that were deleted, so the log ends with the process.
+    /// Whether the running etcd writes to WAL files that were deleted, so that its data is lost when the process exits.
     pub wal_deleted: bool,
-    /// The log on a disk that is not mounted.
+    /// The member's data, while it is on a disk that is not mounted.
     pub data_on_unmounted_disk: Option<MemberData>,
-    /// The member whose log lacks entries here that it has acknowledged.
+    /// The ID of a member whose log on this machine lacks entries that it has acknowledged.
     pub member_with_stale_log: Option<MemberId>,
-    /// The machine that it has replaced still runs the member.
+    /// Whether the machine that this one replaced is still running the same member.
     pub old_machine_runs_member: bool,
-    /// k3s has noted that its member was removed.
+    /// Whether k3s has recorded that the machine's member was removed from the cluster.
     pub has_k3s_tombstone: bool,
-    /// Its etcd is under a service that the provider did not make.
+    /// Whether the machine's etcd is managed by a service that the provider did not create.
     pub has_foreign_service: bool,
-    /// The mark that an adoption has begun.
+    /// Whether the machine has the marker file that says that an adoption has begun.
     pub has_adoption_marker: bool,
-    /// The options of the foreign service, as long as the member may go back to it.
+    /// The settings of the member's original service, for as long as its adoption can be reverted.
     pub pre_adoption_settings: Option<MemberSettings>,
     pub is_reverting_adoption: bool,
     pub process_state: ProcessState,
-    /// Whether its etcd believes that there is a leader. It notices a lost leader only after a while.
+    /// Whether the machine's etcd believes that there is a leader. It notices a lost leader only after a while.
     pub knows_leader: bool,
 }
 
@@ -201,7 +203,7 @@ impl Machine {
         }
     }
 
-    /// Whether it has nothing of a member.
+    /// Whether the machine has no data, no installed files and no process of a member.
     pub(super) fn has_no_member(&self) -> bool {
         self.data.is_none() && self.installed_settings.is_none() && self.process_state == ProcessState::Stopped
     }
@@ -212,7 +214,8 @@ impl Machine {
             .filter(|log| log.file_state == DataFileState::Readable)
     }
 
-    /// `fleet/members/observe_service.rs`.
+    /// Returns the member's token, data, process and cause of failure, as the real provider would observe them on the
+    /// server.
     pub(super) fn observe_member(&self) -> MemberObservation {
         let failure = match self.data {
             Some(log) if log.file_state == DataFileState::DamagedAndStartFailed => {
@@ -246,7 +249,7 @@ impl Machine {
         self.token_file_is_damaged && self.token.is_none()
     }
 
-    /// `host/missing_mount.sh`.
+    /// Returns the mount point of the data disk if that disk is not mounted, like `host/missing_mount.sh`.
     pub(super) fn missing_mount(&self) -> Option<String> {
         self.data_on_unmounted_disk.map(|_| "/data".to_owned())
     }
@@ -255,7 +258,7 @@ impl Machine {
         matches!(self.process_state, ProcessState::Running(_))
     }
 
-    /// The files that its running etcd was started with.
+    /// Returns the settings that the running etcd was started with, or `None` if etcd is not running.
     pub(super) fn running_settings(&self) -> Option<MemberSettings> {
         match self.process_state {
             ProcessState::Running(files) => Some(files),
@@ -263,12 +266,13 @@ impl Machine {
         }
     }
 
-    /// The log of the etcd that runs on it.
+    /// Returns the member's data, or `None` if etcd is not running on the machine.
     pub(super) fn data_if_running(&self) -> Option<&MemberData> {
         self.data.as_ref().filter(|_| self.is_running())
     }
 
-    /// The minor version that it ran last, where it does not run (`last` in `observe.sh`).
+    /// Returns the minor version that a stopped member ran last, like `last` in `observe.sh`. Returns `None` if the
+    /// member is running, has no data, or has a pending restart.
     pub(super) fn last_run_minor_version(&self) -> Option<u64> {
         let files = self
             .installed_settings
@@ -276,13 +280,14 @@ impl Machine {
         files.map(|files| files.minor_version)
     }
 
-    /// `fleet/members/ownership_claim.rs`: its member belongs to this object.
+    /// Records which Terraform object owns the machine's member, like `fleet/members/ownership_claim.rs`.
     pub(super) fn set_owner(&mut self, object: Option<TerraformObjectId>) {
         self.owning_object = object;
         self.left_running = false;
     }
 
-    /// `rest_member` of `fleet/scripts/remove_member.sh`.
+    /// Stops and disables the member, and leaves its data in place, like `rest_member` in
+    /// `fleet/scripts/remove_member.sh`.
     pub(super) fn stop_and_keep_data(&mut self) {
         self.set_process_state(ProcessState::Stopped);
         self.is_service_enabled = false;
@@ -303,7 +308,7 @@ impl Machine {
         self.set_process_state(ProcessState::Stopped);
     }
 
-    /// `fleet/scripts/remove_member.sh`: its member is stopped and taken away, its data renamed.
+    /// Stops the member, removes its files, and moves its data aside, like `fleet/scripts/remove_member.sh`.
     pub(super) fn remove_member(&mut self) {
         self.set_process_state(ProcessState::Stopped);
         (self.data, self.has_k3s_tombstone) = (None, false);
@@ -319,7 +324,7 @@ impl Machine {
         self.is_stopped_with_data = false;
     }
 
-    /// `backend/etcd/cluster/clear.sh`: that, and everything else of the cluster.
+    /// Removes the member and all other files of the cluster from the machine, like `backend/etcd/cluster/clear.sh`.
     pub(super) fn clean_up_cluster(&mut self) {
         self.remove_member();
         (self.token, self.token_file_is_damaged) = (None, false);

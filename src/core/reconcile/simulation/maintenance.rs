@@ -1,4 +1,5 @@
-//! Performs the steps of actions on simulated servers. The loops are those that ship: [`crate::core::reconcile::maintenance`].
+//! Performs the steps of maintenance actions on simulated servers, for the production loops in
+//! [`crate::core::reconcile::maintenance`].
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -17,38 +18,39 @@ use crate::core::reconcile::limits::CallLimits;
 use crate::core::reconcile::maintenance::{defragment, restart};
 use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
 
-/// One invocation of an action.
+/// The simulated backend for one invocation of a restart or defragment action.
 pub(super) struct ActionBackend<'a> {
     pub simulation: &'a SharedSimulation,
     pub process: &'a ProviderProcess,
     pub servers: &'a ServerSet,
-    /// The servers whose members it has paused.
+    /// The servers whose members this action has restarted or defragmented.
     pub paused_servers: Mutex<Vec<ServerId>>,
 }
 
 impl ActionBackend<'_> {
-    /// A member serves no requests during a defragmentation. So the simulation restarts it for both actions.
+    /// Takes a member out of service briefly, and checks the invariants for that. The simulation restarts the member
+    /// for both actions, since a member serves no requests during a defragmentation either.
     async fn pause_member(&self, server: ServerId, survey: &Survey) -> Result<(), CallError> {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        if !world.machines[server].is_up {
+        let mut simulation = self.simulation.lock();
+        if !simulation.machines[server].is_up {
             return Err(CallError::Unreachable);
         }
-        world.log_event(|| format!("s{server} is paused by an action"));
-        let locked = world.has_lock(survey.history_index, self.process.id);
-        let allowed = world.check_restart_invariants(server, Some(survey), self.process.id, locked);
-        world.crash_if_scheduled(server)?;
-        if let Err(violation) = allowed.and_then(|()| world.restart_service(server)) {
-            world.record_violation(violation);
+        simulation.log_event(|| format!("s{server} is paused by an action"));
+        let locked = simulation.has_lock(survey.history_index, self.process.id);
+        let allowed = simulation.check_restart_invariants(server, Some(survey), self.process.id, locked);
+        simulation.crash_if_scheduled(server)?;
+        if let Err(violation) = allowed.and_then(|()| simulation.restart_service(server)) {
+            simulation.record_violation(violation);
         }
         self.paused_servers.lock().unwrap().push(server);
         Ok(())
     }
 }
 
-fn has_healthy_member(world: &Simulation, server: ServerId) -> bool {
-    let log = world.machines[server].data_if_running();
-    log.is_some_and(|log| world.is_healthy(log.history_index, log.member_id))
+fn has_healthy_member(simulation: &Simulation, server: ServerId) -> bool {
+    let log = simulation.machines[server].data_if_running();
+    log.is_some_and(|log| simulation.is_healthy(log.history_index, log.member_id))
 }
 
 #[async_trait]

@@ -1,4 +1,5 @@
-//! Performs the steps of bringing a member up on simulated servers. The loop is the one that ships: [`crate::core::reconcile::member`].
+//! Performs the steps of reconciling a member on simulated servers, for the production loop in
+//! [`crate::core::reconcile::member`].
 
 mod etcd;
 mod k3s;
@@ -30,29 +31,29 @@ use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A member that is to be there, as its plan has it.
+/// The planned creation or update of a simulated member.
 pub(super) struct MemberPlan {
     pub server: ServerId,
     pub cluster_servers: ServerSet,
     pub peer_ports: PeerPorts,
     pub initial_members: ServerSet,
     pub settings: MemberSettings,
-    /// The state has it already.
+    /// Whether Terraform's state already has the member, so that this is an update.
     pub exists_in_state: bool,
-    /// The object of Terraform's that it is.
+    /// The identity of the Terraform object that owns the member.
     pub object_id: TerraformObjectId,
-    /// Its connections are to be verified.
+    /// Whether the member's peer connections are to be verified.
     pub needs_verification: bool,
-    /// The member list may have another peer URL of it.
+    /// Whether the member list may have a different peer URL for this member than the desired one.
     pub peer_url_differs: bool,
-    /// Others have another address than before.
+    /// Whether the address of another server has changed since the member's last apply.
     pub peer_addresses_changed: bool,
-    /// The last refresh found another member's data.
+    /// Whether the last refresh found another member's data on the server.
     pub may_have_copied_data: bool,
     pub cluster_size: crate::core::membership::ordering::ClusterSize,
 }
 
-/// The same while it is brought up.
+/// The simulated backend that performs the steps of one [`MemberPlan`].
 pub(super) struct SimulatedMember<'a> {
     pub simulation: &'a SharedSimulation,
     pub process: &'a ProviderProcess,
@@ -183,17 +184,17 @@ impl RemoveMember for SimulatedMember<'_> {
         if survey.own_id == Some(id) {
             self.simulation.lock().cancel_k3s_join(self.plan.server);
         }
-        self.retry_until_confirmed(|world| {
-            world.log_event(|| {
+        self.retry_until_confirmed(|simulation| {
+            simulation.log_event(|| {
                 format!(
                     "s{} has {id} removed from {:?}",
                     self.plan.server,
                     survey.member_list.keys()
                 )
             });
-            let locked = self.holds_cluster_lock(world, survey);
-            world.check_removal_invariants(history, id, survey, locked)?;
-            Ok(world.remove_member(history, id))
+            let locked = self.holds_cluster_lock(simulation, survey);
+            simulation.check_removal_invariants(history, id, survey, locked)?;
+            Ok(simulation.remove_member(history, id))
         })
         .await
     }
@@ -207,31 +208,31 @@ impl Fleet for SimulatedMember<'_> {
             .await;
     }
 
-    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, incoming_servers: &BTreeSet<String>) -> bool {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        world.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
+        let mut simulation = self.simulation.lock();
+        simulation.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
         let takes_part = |machine: &Machine| machine.is_up && machine.is_running() && machine.knows_leader;
         let stays_down = |server: &ServerId| {
-            let machine = &world.machines[*server];
-            !machine.is_up || (!machine.is_running() && !coming.contains(&server_name(*server)))
+            let machine = &simulation.machines[*server];
+            !machine.is_up || (!machine.is_running() && !incoming_servers.contains(&server_name(*server)))
         };
         let mut down = self
             .plan
             .cluster_servers
             .iter()
-            .filter(|one| !takes_part(&world.machines[**one]))
+            .filter(|one| !takes_part(&simulation.machines[**one]))
             .peekable();
         down.peek().is_some() && down.all(stays_down)
     }
 
     async fn count_started_initial_members(&self) -> usize {
         self.simulation.simulate_latency().await;
-        let (world, plan) = (self.simulation.lock(), self.plan);
+        let (simulation, plan) = (self.simulation.lock(), self.plan);
         let others = plan.initial_members.intersection(&plan.cluster_servers);
         let started = others
             .filter(|other| **other != plan.server)
-            .map(|other| &world.machines[*other])
+            .map(|other| &simulation.machines[*other])
             .filter(|machine| {
                 machine.is_up && machine.bootstrap_permit.is_none() && machine.data_if_running().is_some()
             });
@@ -248,7 +249,7 @@ impl Backend for SimulatedMember<'_> {
     type MissingConnections = ();
 
     async fn observe(&self) -> Result<Machine, CallError> {
-        self.run_script(|world| Ok(world.machines[self.plan.server].clone()))
+        self.run_script(|simulation| Ok(simulation.machines[self.plan.server].clone()))
             .await
     }
 
@@ -317,8 +318,8 @@ impl Backend for SimulatedMember<'_> {
         if now == Some(&self.plan.object_id) {
             return Ok(false);
         }
-        self.run_script(|world| {
-            world.machines[self.plan.server].set_owner(Some(self.plan.object_id.clone()));
+        self.run_script(|simulation| {
+            simulation.machines[self.plan.server].set_owner(Some(self.plan.object_id.clone()));
             Ok(true)
         })
         .await
@@ -326,14 +327,16 @@ impl Backend for SimulatedMember<'_> {
 
     async fn record_owner_in_cluster(&self, _: Option<&MemberStatus>) {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        if let Some(log) = world.machines[self.plan.server].data
-            && world.commit(log.history_index, |_| {})
+        let mut simulation = self.simulation.lock();
+        if let Some(log) = simulation.machines[self.plan.server].data
+            && simulation.commit(log.history_index, |_| {})
         {
-            let objects = &mut world.cluster_histories[log.history_index].recorded_owners;
+            let objects = &mut simulation.cluster_histories[log.history_index].recorded_owners;
             objects.insert((log.member_id, self.plan.server), self.plan.object_id.clone());
         } else {
-            world.objects_with_unrecorded_claim.push(self.plan.object_id.clone());
+            simulation
+                .objects_with_unrecorded_claim
+                .push(self.plan.object_id.clone());
         }
     }
 
@@ -341,8 +344,8 @@ impl Backend for SimulatedMember<'_> {
         if self.plan.exists_in_state {
             return;
         }
-        let given = self.run_script(|world| {
-            world.machines[self.plan.server].set_owner(before.cloned());
+        let given = self.run_script(|simulation| {
+            simulation.machines[self.plan.server].set_owner(before.cloned());
             Ok(())
         });
         // A server that is down keeps what it has.
@@ -358,29 +361,31 @@ impl Backend for SimulatedMember<'_> {
     }
 
     fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
-        let wanted = self.plan.settings.peer_port;
+        let desired = self.plan.settings.peer_port;
         match survey.own_id.and_then(|own| survey.member_list.get(&own)) {
-            Some(own) if own.peer_url_mask == peer_url_bit(wanted) => ListedPeerUrls::OnlyDesired,
-            Some(own) if own.has_peer_port(wanted) => ListedPeerUrls::DesiredAndOld,
+            Some(own) if own.peer_url_mask == peer_url_bit(desired) => ListedPeerUrls::OnlyDesired,
+            Some(own) if own.has_peer_port(desired) => ListedPeerUrls::DesiredAndOld,
             Some(_) => ListedPeerUrls::OnlyOld,
             None => ListedPeerUrls::OnlyDesired,
         }
     }
 
-    fn member_id_in_data(&self, seen: &Machine) -> Option<u64> {
-        self.readable_log_header(seen).map(|log| log.member_id.into())
+    fn member_id_in_data(&self, observation: &Machine) -> Option<u64> {
+        self.readable_log_header(observation).map(|log| log.member_id.into())
     }
 
-    /// `backend/etcd/member/copied_data.rs`.
-    fn detect_copied_data(&self, seen: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
-        let (server, own) = (server_name(self.plan.server), self.readable_log_header(seen));
+    /// Simulates the detection of copied data in `backend/etcd/member/copied_data.rs`.
+    fn detect_copied_data(&self, observation: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
+        let (server, own) = (server_name(self.plan.server), self.readable_log_header(observation));
         let Some(survey) = survey else {
-            let world = self.simulation.lock();
-            let log = own
-                .filter(|log| !self.is_k3s && world.cluster_histories[log.history_index].token == self.cluster_token)?;
-            let founders = self.plan.cluster_servers.iter();
-            let founders = founders.map(|server| (initial_member_id(*server).into(), server_name(*server)));
-            return detect_copied_data(&server, log.member_id.into(), &founders.collect());
+            let simulation = self.simulation.lock();
+            let log = own.filter(|log| {
+                !self.is_k3s && simulation.cluster_histories[log.history_index].token == self.cluster_token
+            })?;
+            let initial_members = self.plan.cluster_servers.iter();
+            let initial_members =
+                initial_members.map(|server| (initial_member_id(*server).into(), server_name(*server)));
+            return detect_copied_data(&server, log.member_id.into(), &initial_members.collect());
         };
         let copies = survey
             .servers_running_copies
@@ -389,7 +394,7 @@ impl Backend for SimulatedMember<'_> {
             .collect();
         let (id, listed) = (own.map(|log| log.member_id.into()), survey.own_id.map(Into::into));
         detect_damage_by_member_list(
-            (&server, seen.is_running()),
+            (&server, observation.is_running()),
             id,
             listed,
             &survey.server_names_by_id(),
@@ -399,33 +404,39 @@ impl Backend for SimulatedMember<'_> {
 
     async fn install_and_start(
         &self,
-        seen: &Machine,
+        observation: &Machine,
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<Machine, CallError> {
         let server = self.plan.server;
-        self.run_script(|world| {
-            world.log_event(|| format!("s{server}: {start:?}"));
+        self.run_script(|simulation| {
+            simulation.log_event(|| format!("s{server}: {start:?}"));
             if !matches!(start, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
-                && let Err(violation) = world.check_start_invariants(server, self.last_survey.lock().unwrap().as_ref())
+                && let Err(violation) =
+                    simulation.check_start_invariants(server, self.last_survey.lock().unwrap().as_ref())
             {
-                world.record_violation(violation);
+                simulation.record_violation(violation);
             }
             if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
-                let locked = survey.is_some_and(|survey| self.holds_cluster_lock(world, survey));
-                if let Err(violation) = world.check_restart_invariants(server, survey, self.process.id, locked) {
-                    world.record_violation(violation);
+                let locked = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
+                if let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, locked) {
+                    simulation.record_violation(violation);
                 }
             }
             let waits = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
             if waits && self.process.session.try_take_turn().is_none() {
-                world.count_event("started out of turn");
+                simulation.count_event("started out of turn");
             }
             match self.is_k3s {
-                true => self.start_k3s(world, start)?,
-                false => self.write_files_and_start(world, seen, start, survey.map(|survey| &survey.member_list))?,
+                true => self.start_k3s(simulation, start)?,
+                false => self.write_files_and_start(
+                    simulation,
+                    observation,
+                    start,
+                    survey.map(|survey| &survey.member_list),
+                )?,
             }
-            Ok(world.machines[server].clone())
+            Ok(simulation.machines[server].clone())
         })
         .await
     }
@@ -437,12 +448,12 @@ impl Backend for SimulatedMember<'_> {
 
     async fn move_data_aside(&self) -> Result<(), CallError> {
         let server = self.plan.server;
-        self.run_script(|world| {
-            if let Err(violation) = world.check_data_removal_invariants(server) {
-                world.record_violation(violation);
+        self.run_script(|simulation| {
+            if let Err(violation) = simulation.check_data_removal_invariants(server) {
+                simulation.record_violation(violation);
             }
-            world.count_event("set aside");
-            let machine = &mut world.machines[server];
+            simulation.count_event("set aside");
+            let machine = &mut simulation.machines[server];
             machine.set_process_state(Runs::Stopped);
             (machine.data, machine.has_k3s_tombstone) = (None, false);
             if self.is_k3s {
@@ -455,23 +466,23 @@ impl Backend for SimulatedMember<'_> {
 
     async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
         let (history, id) = (survey.history_index, to_simulated_id(id));
-        self.retry_until_confirmed(|world| {
-            let locked = self.holds_cluster_lock(world, survey);
-            world.check_join_invariants(history, survey, locked)?;
-            Ok(world.promote(history, id))
+        self.retry_until_confirmed(|simulation| {
+            let locked = self.holds_cluster_lock(simulation, survey);
+            simulation.check_join_invariants(history, survey, locked)?;
+            Ok(simulation.promote(history, id))
         })
         .await
     }
 
     async fn query_status(&self, caught_up: bool) -> Result<Result<MemberStatus, ()>, CallError> {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
-        let machine = &world.machines[self.plan.server];
+        let simulation = self.simulation.lock();
+        let machine = &simulation.machines[self.plan.server];
         let reads = machine
             .data_if_running()
-            .is_some_and(|log| world.reaches_leader(log.history_index, self.plan.server));
-        let answer = self.current_status(&world);
-        let answer = answer.filter(|says| !caught_up || says.reported_role == ReportedRole::Learner || reads);
+            .is_some_and(|log| simulation.reaches_leader(log.history_index, self.plan.server));
+        let answer = self.current_status(&simulation);
+        let answer = answer.filter(|report| !caught_up || report.reported_role == ReportedRole::Learner || reads);
         Ok(answer.ok_or(()))
     }
 
@@ -492,11 +503,11 @@ impl Backend for SimulatedMember<'_> {
         )
     }
 
-    /// A server that can't be reached may come back.
+    /// Whether the member's process is running. An unreachable server counts as running, since it may come back.
     async fn is_running(&self) -> Result<bool, CallError> {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
-        let machine = &world.machines[self.plan.server];
+        let simulation = self.simulation.lock();
+        let machine = &simulation.machines[self.plan.server];
         Ok(!machine.is_up || machine.is_running() || (self.is_k3s && machine.process_state == Runs::Crashed))
     }
 
@@ -513,33 +524,35 @@ impl Backend for SimulatedMember<'_> {
         CallError::TimedOut
     }
 
-    /// Every pair of the listed members that answered before, and this one, has to be connected.
+    /// Checks that this member is connected with each listed member that responded to the last survey.
     async fn check_peer_connections(
         &self,
         scope: Option<&BTreeSet<String>>,
         _: Option<()>,
     ) -> Result<PeerConnectivity<(), ()>, CallError> {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
+        let mut simulation = self.simulation.lock();
         let (own, scope) = (self.plan.server, scope.map(parse_server_names));
         let in_scope = |server: &ServerId| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
         if !self.plan.exists_in_state && !self.is_k3s {
-            world.tokens_with_observed_quorum.insert(self.cluster_token);
+            simulation.tokens_with_observed_quorum.insert(self.cluster_token);
             for server in self.plan.cluster_servers.iter().filter(|server| in_scope(server)) {
-                let machine = &mut world.machines[*server];
+                let machine = &mut simulation.machines[*server];
                 machine.has_bootstrapped_marker |= machine.is_up && machine.token == Some(self.cluster_token);
             }
         }
-        let machine = &world.machines[own];
+        let machine = &simulation.machines[own];
         let all_connected = machine.data_if_running().is_some_and(|log| {
-            let listed = world.cluster_histories[log.history_index]
+            let listed = simulation.cluster_histories[log.history_index]
                 .member_list_at(log.log_length)
                 .values();
             let ours = listed
                 .map(|one| one.server)
                 .filter(|one| self.plan.cluster_servers.contains(one));
-            let mut asked = ours.filter(in_scope).filter(|server| world.machines[*server].is_up);
-            asked.all(|server| world.listens_where_peers_dial(server) && world.are_connected(own, server))
+            let mut asked = ours
+                .filter(in_scope)
+                .filter(|server| simulation.machines[*server].is_up);
+            asked.all(|server| simulation.listens_where_peers_dial(server) && simulation.are_connected(own, server))
         });
         Ok(match all_connected {
             true => PeerConnectivity::Connected(()),

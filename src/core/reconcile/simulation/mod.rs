@@ -1,15 +1,19 @@
-//! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::cluster`],
-//! [`super::member`], [`super::leave`], [`super::recover`], [`super::maintenance`]), for etcd and for k3s. A violation of what must always hold ends the story.
+//! A simulation of whole clusters, with random servers, configurations, faults and interruptions. It drives the
+//! production loops ([`super::cluster`], [`super::member`], [`super::leave`], [`super::recover`],
+//! [`super::maintenance`]), for etcd and for k3s. A violated invariant fails the scenario.
 //!
-//! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: perform the steps of the loops.
-//! * [`fixed_scenarios`]: stories that were written by hand.
+//! * [`machine`], [`history`], [`etcd`]: the servers, the replicated log, and etcd's own behavior.
+//! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: the backends that perform the
+//!   steps of the loops.
+//! * [`fixed_scenarios`]: scenarios that are spelled out instead of generated.
 //! * [`provider_process`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
 //! * [`invariants`]: the invariants that must hold whenever the provider acts.
-//! * [`scenario`]: the user's changes, the faults between them, and the end, in which the user follows the remedies to a healthy cluster. [`shared`]: time.
+//! * [`scenario`]: the user's changes, the faults between them, and the ending, in which the user follows the remedies
+//!   to a healthy cluster.
+//! * [`shared`]: the shared state, and simulated time.
 //!
-//! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
+//! `WORLD_STORIES=100000 cargo test --lib reconcile::simulation` runs that many new scenarios.
 
 mod call_outcome;
 mod cluster;
@@ -48,12 +52,13 @@ fn scenario_count() -> u32 {
     given.and_then(|number| number.parse().ok()).unwrap_or(2000)
 }
 
-/// For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
+/// Whether only violated invariants fail a test, and missing coverage does not. `tests/mutants` sets this, because a
+/// mutant has to break an invariant to count as caught.
 fn checks_only_invariants() -> bool {
     std::env::var_os("WORLD_ONLY_RULES").is_some()
 }
 
-/// A story of a new etcd cluster, in one process.
+/// Builds a scenario for a new etcd cluster, with one provider process.
 fn etcd_scenario(seed: u64, initial_member_count: usize, steps: Vec<ScenarioStep>) -> Scenario {
     Scenario {
         seed,
@@ -65,7 +70,8 @@ fn etcd_scenario(seed: u64, initial_member_count: usize, steps: Vec<ScenarioStep
     }
 }
 
-/// Each of these has to come about in some story. Otherwise the stories would pass without trying it.
+/// The events that must each occur in at least one scenario. Otherwise the scenarios could pass without exercising
+/// them.
 const REQUIRED_COVERAGE: &[&str] = &[
     "found",
     "permits",
@@ -110,7 +116,8 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "k3s started without a quorum",
 ];
 
-/// Advice that is known not to lead out. Rule 15 of `docs/architecture.md` explains each.
+/// The names of the situations in which the provider's advice is known not to lead to a healthy cluster. Rule 15 of
+/// `docs/architecture.md` explains each.
 const KNOWN_DEAD_ENDS: &[&str] = &[
     "copy without a leader",
     "outdated member list",
@@ -123,7 +130,7 @@ const KNOWN_DEAD_ENDS: &[&str] = &[
     "swap of all running members",
 ];
 
-/// The sum of the stories so far.
+/// Statistics about the scenarios that have run so far.
 #[derive(Debug, Default)]
 struct ScenarioStats {
     scenarios_run: usize,
@@ -133,9 +140,9 @@ struct ScenarioStats {
 }
 
 impl ScenarioStats {
-    fn run_and_record(&mut self, story: &Scenario) -> Result<(), InvariantViolation> {
-        let mut stage = ScenarioRunner::new(story);
-        match stage.run_scenario(story) {
+    fn run_and_record(&mut self, scenario: &Scenario) -> Result<(), InvariantViolation> {
+        let mut runner = ScenarioRunner::new(scenario);
+        match runner.run_scenario(scenario) {
             Ok(end) => {
                 self.scenarios_converged += usize::from(matches!(
                     end,
@@ -146,7 +153,7 @@ impl ScenarioStats {
             Err(violation) => return Err(violation),
         }
         self.scenarios_run += 1;
-        for (what, times) in std::mem::take(&mut stage.simulation.lock().event_counts) {
+        for (what, times) in std::mem::take(&mut runner.simulation.lock().event_counts) {
             *self.event_counts.entry(what).or_default() += times;
         }
         Ok(())
@@ -169,7 +176,8 @@ impl ScenarioStats {
     }
 }
 
-/// The same pass checks that the stories try everything, and that most of them converge.
+/// Runs random scenarios, and checks that none violates an invariant, that together they cover all required events, and
+/// that most of them converge.
 #[test]
 fn no_random_scenario_violates_an_invariant() {
     let any = any_scenario();
@@ -177,13 +185,16 @@ fn no_random_scenario_violates_an_invariant() {
     if checks_only_invariants() {
         return;
     }
-    // Rare cases may need more stories.
+    // Rare cases may need more scenarios.
     let mut runner = TestRunner::deterministic();
     let most = tally.scenarios_run + 10_000;
     while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.uncovered_events().is_empty()) {
-        let story = any.new_tree(&mut runner).unwrap().current();
-        if let Err(violation) = tally.run_and_record(&story) {
-            panic!("{violation}\n{story:#?}\n{}", ScenarioRunner::replay_with_log(&story));
+        let scenario = any.new_tree(&mut runner).unwrap().current();
+        if let Err(violation) = tally.run_and_record(&scenario) {
+            panic!(
+                "{violation}\n{scenario:#?}\n{}",
+                ScenarioRunner::replay_with_log(&scenario)
+            );
         }
     }
     assert!(
@@ -210,32 +221,33 @@ fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
 
 #[test]
 fn no_change_spreads_corrupt_data_or_applies_an_outdated_state() {
-    let seen = run_random_scenarios(&any_inconsistency_scenario(), scenario_count() / 5).event_counts;
-    let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 2] || checks_only_invariants(), "{seen:?}");
+    let observation = run_random_scenarios(&any_inconsistency_scenario(), scenario_count() / 5).event_counts;
+    let tried = ["damaged member replaced", "older state applied"].map(|what| observation.contains_key(what));
+    assert!(tried == [true; 2] || checks_only_invariants(), "{observation:?}");
 }
 
 #[test]
 fn no_member_is_removed_if_its_replacement_can_not_join() {
-    let seen = run_random_scenarios(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
-    let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
+    let observation = run_random_scenarios(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
+    let tried =
+        ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| observation.contains_key(what));
+    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
 }
 
 #[test]
 fn no_address_change_breaks_the_quorum() {
-    let seen = run_random_scenarios(&any_bad_address_scenario(), scenario_count() / 20).event_counts;
+    let observation = run_random_scenarios(&any_bad_address_scenario(), scenario_count() / 20).event_counts;
     let tried =
-        ["closed path refused", "empty machines refused", "moved by itself"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
+        ["closed path refused", "empty machines refused", "moved by itself"].map(|what| observation.contains_key(what));
+    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
 }
 
 #[test]
 fn no_rollback_leaves_two_clusters() {
-    let seen = run_random_scenarios(&any_rollback_scenario(), scenario_count() / 10).event_counts;
-    let tried =
-        ["rolled back", "rolled back onto new servers", "rollback continued"].map(|what| seen.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{seen:?}");
+    let observation = run_random_scenarios(&any_rollback_scenario(), scenario_count() / 10).event_counts;
+    let tried = ["rolled back", "rolled back onto new servers", "rollback continued"]
+        .map(|what| observation.contains_key(what));
+    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
 }
 
 #[test]
@@ -249,17 +261,17 @@ fn members_without_a_wal_join_again_one_by_one() {
             event: Some(Event::WalDeleted),
             ..applies.clone()
         };
-        let story = Scenario {
+        let scenario = Scenario {
             is_k3s,
             ..etcd_scenario(seed, 3, vec![applies, deletes])
         };
-        let mut stage = ScenarioRunner::new(&story);
-        assert_eq!(stage.run_scenario(&story), Ok(ApplyOutcome::Converged));
-        assert_eq!(stage.simulation.lock().event_counts["joined again without a WAL"], 3);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+        assert_eq!(runner.simulation.lock().event_counts["joined again without a WAL"], 3);
     }
 }
 
-/// Two of three members can't start after a power cut.
+/// The cluster is recovered when two of its three members can't start after a power failure.
 #[test]
 fn a_quorum_with_damaged_files_is_recovered() {
     let applies = ScenarioStep {
@@ -271,14 +283,14 @@ fn a_quorum_with_damaged_files_is_recovered() {
         faults: vec![(0, Fault::CorruptDataFiles(1)), (0, Fault::CorruptDataFiles(2))],
         ..applies.clone()
     };
-    let story = etcd_scenario(1, 3, vec![applies, cut]);
-    let mut stage = ScenarioRunner::new(&story);
-    let end = stage.run_scenario(&story);
+    let scenario = etcd_scenario(1, 3, vec![applies, cut]);
+    let mut runner = ScenarioRunner::new(&scenario);
+    let end = runner.run_scenario(&scenario);
     assert!(matches!(end, Ok(ApplyOutcome::ConvergedAfterRemedies(_))), "{end:?}");
-    assert_eq!(stage.simulation.lock().event_counts["recovered as advised"], 1);
+    assert_eq!(runner.simulation.lock().event_counts["recovered as advised"], 1);
 }
 
-/// One server, a quorum or all.
+/// Members continue with their own data, whether the incident hits one server, a quorum or all servers.
 #[test]
 fn members_keep_their_data_after_a_disk_incident() {
     use DiskIncident::{ClonedVolume, PowerFailure, StaleVolume, Unmounted, VolumeMovedToNewMachine};
@@ -286,7 +298,7 @@ fn members_keep_their_data_after_a_disk_incident() {
         parallelism: 3,
         ..ScenarioStep::default()
     };
-    for (mishap, note) in [
+    for (incident, note) in [
         (VolumeMovedToNewMachine, "reinstalled with its volume"),
         (ClonedVolume, "reinstalled with its volume"),
         (StaleVolume, "reinstalled with its volume"),
@@ -295,21 +307,21 @@ fn members_keep_their_data_after_a_disk_incident() {
     ] {
         for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
             let happens = ScenarioStep {
-                event: Some(Event::DiskIncident(mishap, mask)),
+                event: Some(Event::DiskIncident(incident, mask)),
                 ..applies.clone()
             };
-            let story = Scenario {
+            let scenario = Scenario {
                 is_k3s: seed % 2 == 0,
                 ..etcd_scenario(seed, 3, vec![applies.clone(), happens])
             };
-            let mut stage = ScenarioRunner::new(&story);
+            let mut runner = ScenarioRunner::new(&scenario);
             assert_eq!(
-                stage.run_scenario(&story),
+                runner.run_scenario(&scenario),
                 Ok(ApplyOutcome::Converged),
                 "{}",
-                ScenarioRunner::replay_with_log(&story)
+                ScenarioRunner::replay_with_log(&scenario)
             );
-            assert!(stage.simulation.lock().event_counts.contains_key(note), "{story:?}");
+            assert!(runner.simulation.lock().event_counts.contains_key(note), "{scenario:?}");
         }
     }
 }
@@ -324,14 +336,17 @@ fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> Sc
         source_file: Some(file!()),
         ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
     };
-    // The same stories each time, unless more are asked for: those are new ones.
+    // The same scenarios each time, unless a number is requested: those are new ones.
     let mut runner = match std::env::var_os("WORLD_STORIES") {
         Some(_) => TestRunner::new(config),
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
     let tally = RefCell::new(ScenarioStats::default());
-    let outcome = runner.run(any, |story| {
-        tally.borrow_mut().run_and_record(&story).map_err(TestCaseError::fail)
+    let outcome = runner.run(any, |scenario| {
+        tally
+            .borrow_mut()
+            .run_and_record(&scenario)
+            .map_err(TestCaseError::fail)
     });
     match outcome {
         Ok(()) if checks_only_invariants() => tally.into_inner(),
@@ -339,9 +354,10 @@ fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> Sc
             tally.borrow().assert_few_dead_ends();
             tally.into_inner()
         }
-        Err(TestError::Fail(violation, story)) => {
-            panic!("{violation}\n{story:#?}\n{}", ScenarioRunner::replay_with_log(&story))
-        }
+        Err(TestError::Fail(violation, scenario)) => panic!(
+            "{violation}\n{scenario:#?}\n{}",
+            ScenarioRunner::replay_with_log(&scenario)
+        ),
         Err(failed) => panic!("{failed}"),
     }
 }

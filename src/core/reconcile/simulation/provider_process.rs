@@ -11,11 +11,11 @@ use crate::core::reconcile::session::Session;
 
 #[derive(Clone)]
 pub(super) struct ProviderProcess {
-    /// Its number, which the lock in a cluster is held by.
+    /// The process's ID, which identifies it as the holder of a cluster's lock.
     pub id: u32,
     /// The process's memory of the cluster.
     pub session: Arc<Session>,
-    /// The objects that it has created, or creates.
+    /// For each server, the newest Terraform object of its member that this process has created or is creating.
     newest_objects: Arc<Mutex<BTreeMap<ServerId, TerraformObjectId>>>,
     /// Cancelled if Terraform asks to stop.
     pub stop_token: CancellationToken,
@@ -29,7 +29,8 @@ pub(super) fn parse_server_name(name: &str) -> Option<ServerId> {
     name.strip_prefix('s')?.parse().ok()
 }
 
-/// The server that a survey is for. No member is on [`ServerId::MAX`].
+/// Returns the server on whose behalf a survey is made. For `None` it returns [`ServerId::MAX`], on which no member
+/// runs.
 pub(super) fn surveying_server(name: Option<&str>) -> ServerId {
     name.and_then(parse_server_name).unwrap_or(ServerId::MAX)
 }
@@ -48,12 +49,13 @@ impl ProviderProcess {
         }
     }
 
-    /// The newest object of the server's member that it has created, or creates.
+    /// Returns the newest Terraform object of the server's member that this process has created or is creating.
     pub(super) fn newest_object(&self, server: ServerId) -> Option<TerraformObjectId> {
         self.newest_objects.lock().unwrap().get(&server).cloned()
     }
 
-    /// Notes that, and returns the one before.
+    /// Records `object` as the newest Terraform object of the server's member, or removes the record for `None`.
+    /// Returns the previously recorded object.
     pub(super) fn replace_newest_object(
         &self,
         server: ServerId,

@@ -1,4 +1,5 @@
-//! Performs the steps of a recovery on simulated servers. The order is the one that ships: [`crate::core::reconcile::recover`].
+//! Performs the steps of a recovery on simulated servers, for the production code in
+//! [`crate::core::reconcile::recover`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,13 +21,14 @@ pub(super) struct RecoveryBackend<'a> {
     pub servers: ServerSet,
     pub lost_servers: ServerSet,
     pub survivor: ServerId,
-    /// The cluster that lost its quorum.
+    /// The cluster that lost its quorum, as an index into `Simulation::cluster_histories`.
     pub old_history_index: usize,
     pub new_token: u32,
 }
 
 impl Simulation {
-    /// `ask` of `fleet/members/local_member_list.rs`.
+    /// Returns what the member on `server` reports about the voters in its own member list, or `None` if it is not
+    /// running. It simulates the query in `fleet/members/local_member_list.rs`.
     pub(super) fn query_membership_report(&self, server: ServerId) -> Option<MembershipReport> {
         let log = self.machines[server].data_if_running()?;
         if log.log_length == 0 {
@@ -41,10 +43,10 @@ impl Simulation {
 }
 
 impl RecoveryBackend<'_> {
-    /// The servers that are not lost, and have whole data of the old cluster.
-    pub(super) fn servers_with_old_data(&self, world: &Simulation) -> ServerSet {
+    /// Returns the servers that are not lost, and have intact data of the old cluster.
+    pub(super) fn servers_with_old_data(&self, simulation: &Simulation) -> ServerSet {
         let has_data = |server: &ServerId| {
-            world.machines[*server]
+            simulation.machines[*server]
                 .intact_data()
                 .is_some_and(|log| log.history_index == self.old_history_index)
         };
@@ -57,13 +59,13 @@ impl RecoveryBackend<'_> {
 
     pub(super) async fn observe_servers(&self) -> BTreeMap<String, ObservedServer> {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
-        let seen = |server: ServerId| match &world.machines[server] {
+        let simulation = self.simulation.lock();
+        let observation = |server: ServerId| match &simulation.machines[server] {
             machine if !self.servers.contains(&server) && machine.is_running() => ObservedServer::LiveVoterNotInState,
             machine if self.servers.contains(&server) && machine.is_up => ObservedServer::Reachable(ServerContents {
                 adoption_is_unfinished: machine.has_foreign_service || machine.has_adoption_marker,
                 member: machine.observe_member(),
-                membership_report: world.query_membership_report(server),
+                membership_report: simulation.query_membership_report(server),
                 revision: None,
                 nested_mount_point: None,
                 has_recovered_data: machine
@@ -75,25 +77,28 @@ impl RecoveryBackend<'_> {
         let said: Vec<MembershipReport> = self
             .servers
             .iter()
-            .filter_map(|server| world.query_membership_report(*server))
+            .filter_map(|server| simulation.query_membership_report(*server))
             .collect();
         (&self.servers | &parse_server_names(said.iter().filter_map(MembershipReport::voters).flatten()))
             .iter()
-            .map(|server| (server_name(*server), seen(*server)))
+            .map(|server| (server_name(*server), observation(*server)))
             .collect()
     }
 
-    /// A script. The server may go down before it has any effect, or before it answers.
+    /// Simulates a script on `server`. The server may go down before the script has any effect, or before it reports
+    /// its result.
     pub(super) async fn run_script(&self, server: ServerId, run: impl FnOnce(&mut Simulation)) -> Result<(), String> {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        if !world.machines[server].is_up {
+        let mut simulation = self.simulation.lock();
+        if !simulation.machines[server].is_up {
             return Err("down".to_owned());
         }
-        if !world.machines[server].crashes_in_next_script || world.rng.one_in(2) {
-            run(&mut world);
+        if !simulation.machines[server].crashes_in_next_script || simulation.rng.one_in(2) {
+            run(&mut simulation);
         }
-        world.crash_if_scheduled(server).map_err(|_| "went down".to_owned())
+        simulation
+            .crash_if_scheduled(server)
+            .map_err(|_| "went down".to_owned())
     }
 }
 
@@ -108,17 +113,19 @@ impl Backend for RecoveryBackend<'_> {
     async fn fence(&self, _: &RecoveryRequest, names: &BTreeSet<String>) -> BTreeMap<String, ServerFailure> {
         let mut failed = BTreeMap::new();
         for server in parse_server_names(names) {
-            let fenced = self.run_script(server, |world| {
-                let of = &world.cluster_histories[self.old_history_index];
-                let with_data = self.servers_with_old_data(world);
+            let fenced = self.run_script(server, |simulation| {
+                let of = &simulation.cluster_histories[self.old_history_index];
+                let with_data = self.servers_with_old_data(simulation);
                 let has_own_data = |(id, one): &(_, &MemberEntry)| {
                     with_data.contains(&one.server)
-                        && world.machines[one.server].data.is_some_and(|log| log.member_id == *id)
+                        && simulation.machines[one.server]
+                            .data
+                            .is_some_and(|log| log.member_id == *id)
                 };
                 if voters(of.member_list()).filter(has_own_data).count() >= of.quorum_size() {
-                    world.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
+                    simulation.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
                 }
-                let machine = &mut world.machines[server];
+                let machine = &mut simulation.machines[server];
                 machine.set_process_state(ProcessState::Stopped);
                 (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.new_token));
             });
@@ -136,12 +143,12 @@ impl Backend for RecoveryBackend<'_> {
     }
 
     async fn replay_survivor_log(&self, _: &RecoveryRequest) -> Result<(), String> {
-        let starts = |world: &mut Simulation| {
-            let is_old = world.machines[self.survivor]
+        let starts = |simulation: &mut Simulation| {
+            let is_old = simulation.machines[self.survivor]
                 .data
                 .is_some_and(|log| log.history_index == self.old_history_index);
-            if let Some(Err(violation)) = is_old.then(|| world.restart_service(self.survivor)) {
-                world.record_violation(violation);
+            if let Some(Err(violation)) = is_old.then(|| simulation.restart_service(self.survivor)) {
+                simulation.record_violation(violation);
             }
         };
         self.run_script(self.survivor, starts).await?;
@@ -156,35 +163,35 @@ impl Backend for RecoveryBackend<'_> {
 
     async fn rebuild_from_survivor(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
         let survivor = self.survivor;
-        self.run_script(survivor, |world| {
+        self.run_script(survivor, |simulation| {
             if let Some(other) = self
-                .servers_with_old_data(world)
+                .servers_with_old_data(simulation)
                 .iter()
                 .find(|other| **other != survivor)
             {
-                world.record_violation(format!(
+                simulation.record_violation(format!(
                     "s{survivor} is recovered, and s{other} can still vote in the old cluster"
                 ));
             }
-            let machine = &mut world.machines[survivor];
+            let machine = &mut simulation.machines[survivor];
             if let Some((log, files)) = machine.data.zip(machine.installed_settings)
                 && log.history_index == self.old_history_index
             {
                 machine.data = Some(MemberData {
-                    history_index: world.cluster_histories.len(),
+                    history_index: simulation.cluster_histories.len(),
                     member_id: initial_member_id(survivor),
                     log_length: 1,
                     ..log
                 });
                 machine.token = Some(self.new_token);
-                world.cluster_histories[self.old_history_index].is_defunct = true;
-                world.cluster_histories.push(ClusterHistory::new(
+                simulation.cluster_histories[self.old_history_index].is_defunct = true;
+                simulation.cluster_histories.push(ClusterHistory::new(
                     self.new_token,
                     &[(survivor, files.peer_port)].into(),
                 ));
             }
-            if let Err(violation) = world.restart_service(survivor) {
-                world.record_violation(violation);
+            if let Err(violation) = simulation.restart_service(survivor) {
+                simulation.record_violation(violation);
             }
         })
         .await

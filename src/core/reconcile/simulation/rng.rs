@@ -1,13 +1,13 @@
-//! Chance that a seed decides: the same story goes the same way every time.
+//! A seeded random number generator, so that a scenario runs the same way every time.
 
 use std::time::Duration;
 
-/// Numbers from a seed (SplitMix64).
+/// A deterministic random number generator (SplitMix64).
 #[derive(Debug)]
 pub(super) struct SeededRng(pub u64);
 
 impl SeededRng {
-    /// A number below `below`, which is not 0.
+    /// Returns a random number that is less than `below`, which must not be 0.
     pub(super) fn random_below(&mut self, below: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -16,14 +16,14 @@ impl SeededRng {
         usize::try_from((mixed ^ (mixed >> 31)) % (below as u64)).unwrap_or_default()
     }
 
-    /// Milliseconds, from two to the power of `shortest` up to two to the power of `longest`; short ones as often as long ones.
+    /// Returns a random duration from 2^`shortest` to 2^`longest` milliseconds. Each power of two is equally likely.
     pub(super) fn random_duration(&mut self, shortest: usize, longest: usize) -> Duration {
         let power = shortest + self.random_below(longest - shortest);
         let most = 1usize << power;
         Duration::from_millis((most + self.random_below(most)) as u64)
     }
 
-    /// One time in so many.
+    /// Returns `true` with a probability of one in `times`.
     pub(super) fn one_in(&mut self, times: usize) -> bool {
         self.random_below(times) == 0
     }

@@ -1,4 +1,5 @@
-//! Performs the steps of a rollback on simulated servers. The order is the one that ships: [`crate::core::reconcile::roll_back`].
+//! Performs the steps of a rollback on simulated servers, for the production code in
+//! [`crate::core::reconcile::roll_back`].
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::core::membership::rollback::{
 use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::core::reconcile::roll_back::Backend;
 
-/// Its `servers` are the old and the planned ones. It has no survivor.
+/// The simulated backend for a rollback. It reuses the recovery's backend, with both the old and the planned servers in
+/// `servers`, and with `survivor` unused.
 pub(super) struct RollbackBackend<'a>(pub RecoveryBackend<'a>);
 
 pub(super) fn first_server(record: &RollbackRecord) -> ServerId {
@@ -27,9 +29,9 @@ pub(super) fn first_server(record: &RollbackRecord) -> ServerId {
 impl Backend for RollbackBackend<'_> {
     async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
         let servers = self.0.observe_servers().await;
-        let world = self.0.simulation.lock();
+        let simulation = self.0.simulation.lock();
         let facts = self.0.servers.iter().map(|server| {
-            let machine = &world.machines[*server];
+            let machine = &simulation.machines[*server];
             let facts = RollbackServerFacts {
                 installed: machine.installed_settings.map(|files| InstalledMember {
                     minor_version: files.minor_version,
@@ -57,8 +59,8 @@ impl Backend for RollbackBackend<'_> {
     async fn fence(&self, steps: &RollbackSteps) -> BTreeMap<String, ServerFailure> {
         let mut failed = BTreeMap::new();
         for server in parse_server_names(&steps.servers_to_stop) {
-            let fence = |world: &mut Simulation| {
-                let machine = &mut world.machines[server];
+            let fence = |simulation: &mut Simulation| {
+                let machine = &mut simulation.machines[server];
                 let is_new = machine
                     .data
                     .is_some_and(|log| log.history_index != self.0.old_history_index);
@@ -70,7 +72,7 @@ impl Backend for RollbackBackend<'_> {
                     machine.rollback_record,
                 ) = (None, false, Some(steps.record.clone()));
                 if is_new {
-                    world.record_violation(format!("s{server} loses the data of the new cluster"));
+                    simulation.record_violation(format!("s{server} loses the data of the new cluster"));
                 }
             };
             if let Err(message) = self.0.run_script(server, fence).await {
@@ -83,23 +85,26 @@ impl Backend for RollbackBackend<'_> {
 
     async fn start_first_member(&self, record: &RollbackRecord) -> Result<(), String> {
         let server = first_server(record);
-        let start = |world: &mut Simulation| {
-            let restored = match (world.machines[server].data, world.machines[server].installed_settings) {
-                (None, Some(files)) => world.restore_as_sole_member(server, self.0.new_token, files),
+        let start = |simulation: &mut Simulation| {
+            let restored = match (
+                simulation.machines[server].data,
+                simulation.machines[server].installed_settings,
+            ) {
+                (None, Some(files)) => simulation.restore_as_sole_member(server, self.0.new_token, files),
                 _ => Ok(()),
             };
-            world.machines[server].is_service_enabled = true;
-            if let Err(violation) = restored.and_then(|()| world.restart_service(server)) {
-                world.record_violation(violation);
+            simulation.machines[server].is_service_enabled = true;
+            if let Err(violation) = restored.and_then(|()| simulation.restart_service(server)) {
+                simulation.record_violation(violation);
             }
         };
         self.0.run_script(server, start).await
     }
 
     async fn issue_bootstrap_permit(&self, record: &RollbackRecord) -> Result<(), String> {
-        let permit = |world: &mut Simulation| {
-            world.cluster_histories[self.0.old_history_index].is_defunct = true;
-            let machine = &mut world.machines[first_server(record)];
+        let permit = |simulation: &mut Simulation| {
+            simulation.cluster_histories[self.0.old_history_index].is_defunct = true;
+            let machine = &mut simulation.machines[first_server(record)];
             (machine.bootstrap_permit, machine.has_rollback_permit) = (Some(self.0.new_token), true);
         };
         self.0.run_script(first_server(record), permit).await

@@ -1,4 +1,4 @@
-//! Stories: sequences of a user's changes, with faults between them.
+//! Scenarios: sequences of a user's changes, with faults between them.
 
 mod addresses;
 mod advice;
@@ -37,33 +37,33 @@ pub(super) use strategies::{
     any_maintenance_scenario, any_rollback_scenario, any_scenario,
 };
 
-/// The user's next change. Sets of servers are bit masks.
+/// One step of a scenario: the user's next change, and the faults during its apply. Sets of servers are bit masks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScenarioStep {
     pub event: Option<Event>,
-    /// Servers that come or go.
+    /// The servers to add to the configuration if they are not in it, or to remove if they are.
     pub toggled_servers: u16,
-    /// Servers that stay the cluster's without a member.
+    /// The servers that stay in the cluster's `servers`, but get no member.
     pub servers_without_member: u16,
     pub changes_options: bool,
-    /// etcd does not start with the new options.
+    /// Whether etcd fails to start with the new options.
     pub new_options_are_invalid: bool,
     pub changes_version: bool,
     pub members_to_replace: u16,
-    /// Successors of replaced members are created before the delete (`create_before_destroy`).
+    /// Whether the successors of replaced members are created before the old objects are deleted.
     pub create_before_destroy: bool,
-    /// The block of all members gets another name, without `moved`.
+    /// Whether the resource block of all members is renamed, without a `moved` block.
     pub renames_member_block: bool,
     /// Two servers that get each other's addresses by mistake.
     pub swapped_servers: Option<(ServerId, ServerId)>,
-    /// Servers whose members are to have another port for peers.
+    /// The servers whose members are to listen for peers on a different port.
     pub servers_with_new_peer_port: u16,
-    /// Servers that get other addresses, which the user writes down.
+    /// The servers that get new addresses, which the user enters in the configuration.
     pub servers_with_new_address: u16,
-    /// The servers that come are in another network, so all get a public address.
+    /// Whether the added servers are in another network, so that all members must listen on a public address.
     pub adds_second_network: bool,
     pub parallelism: usize,
-    /// A second run of the same, at the same time.
+    /// Whether a second Terraform run applies the same configuration at the same time.
     pub has_concurrent_run: bool,
     pub killed_at_step: Option<usize>,
     pub interrupted_at_step: Option<usize>,
@@ -72,21 +72,20 @@ pub(super) struct ScenarioStep {
 
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
-    /// Of the order in which things go on.
+    /// The seed of the random number generator, which decides the order and timing of events.
     pub seed: u64,
     pub initial_member_count: usize,
     pub process_count: usize,
-    /// Whether it is founded from a snapshot.
     pub bootstraps_from_snapshot: bool,
     pub is_k3s: bool,
     pub steps: Vec<ScenarioStep>,
 }
 
-/// Ports for peers that a member may have.
+/// The number of different peer ports that a simulated member can have.
 const PEER_PORT_COUNT: u8 = 4;
-/// Servers that a story may have.
+/// The maximum number of servers in a scenario.
 const MAX_SERVERS: usize = 9;
-/// When a run has to be over.
+/// The simulated time after which a Terraform run counts as hanging.
 const MAX_RUN_DURATION: Duration = Duration::from_secs(6 * 3600);
 
 fn servers_from_mask(mask: u16) -> ServerSet {
@@ -97,14 +96,15 @@ fn servers_from_mask(mask: u16) -> ServerSet {
 pub(super) enum ApplyOutcome {
     /// Everything is as configured, and a second run finds nothing to do.
     Converged,
-    /// So it is after what was refused at first was tried again.
+    /// The cluster converged, but only after the user acted on a refusal. The value is that first refusal.
     ConvergedAfterRemedies(Box<ApplyOutcome>),
-    /// It was refused, for these reasons, and is so again.
+    /// The apply failed with these errors, each with its server. An empty list represents an apply that made changes
+    /// and succeeded.
     ApplyFailed(Vec<(Option<ServerId>, CallError)>),
     PlanRefused(PlanRefusal),
 }
 
-/// A story that is told.
+/// Runs one scenario. It holds the simulation, Terraform's state, and the user's configuration.
 pub(super) struct ScenarioRunner {
     pub simulation: SharedSimulation,
     state: TerraformState,
@@ -112,17 +112,17 @@ pub(super) struct ScenarioRunner {
     last_token: u32,
     process_count: usize,
     convergence_rounds: usize,
-    /// How many applies have run to their end.
+    /// The number of applies that have run to completion.
     completed_applies: Cell<usize>,
 }
 
 impl ScenarioRunner {
-    pub(super) fn new(story: &Scenario) -> Self {
-        let servers: ServerSet = (0..story.initial_member_count).collect();
-        let mut world = Simulation::new(MAX_SERVERS, story.seed);
-        (world.bootstraps_from_snapshot, world.is_k3s) = (story.bootstraps_from_snapshot, story.is_k3s);
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let servers: ServerSet = (0..scenario.initial_member_count).collect();
+        let mut simulation = Simulation::new(MAX_SERVERS, scenario.seed);
+        (simulation.bootstraps_from_snapshot, simulation.is_k3s) = (scenario.bootstraps_from_snapshot, scenario.is_k3s);
         Self {
-            simulation: SharedSimulation::new(world),
+            simulation: SharedSimulation::new(simulation),
             state: TerraformState::default(),
             config: Config {
                 members: servers.clone(),
@@ -137,25 +137,26 @@ impl ScenarioRunner {
                 address_mistakes: AddressMistakes::default(),
             },
             last_token: 0,
-            process_count: story.process_count,
+            process_count: scenario.process_count,
             convergence_rounds: 0,
             completed_applies: Cell::new(0),
         }
     }
 
-    /// Plays it from beginning to end.
-    pub(super) fn run_scenario(&mut self, story: &Scenario) -> Result<ApplyOutcome, InvariantViolation> {
+    /// Runs all steps of the scenario, lets the cluster converge, and destroys it. Returns how it converged, or the
+    /// first violated invariant.
+    pub(super) fn run_scenario(&mut self, scenario: &Scenario) -> Result<ApplyOutcome, InvariantViolation> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         runtime.block_on(async {
-            for (number, act) in story.steps.iter().enumerate() {
-                if let Some(event) = act.event {
-                    self.run_event(event, act).await?;
+            for (number, scenario_step) in scenario.steps.iter().enumerate() {
+                if let Some(event) = scenario_step.event {
+                    self.run_event(event, scenario_step).await?;
                     continue;
                 }
-                self.edit_config(act, number == 0);
-                self.apply_step(act).await?;
+                self.edit_config(scenario_step, number == 0);
+                self.apply_step(scenario_step).await?;
             }
             self.log_event(|| "all faults are gone".to_owned());
             let end = self.heal_and_converge().await?;
@@ -173,17 +174,17 @@ impl ScenarioRunner {
         self.simulation().log_event(what);
     }
 
-    /// Replays a story and returns its log.
-    pub(super) fn replay_with_log(story: &Scenario) -> String {
-        let mut stage = Self::new(story);
-        stage.simulation().event_log = Some(Vec::new());
-        let _ = stage.run_scenario(story);
-        let told = stage.simulation().event_log.take().unwrap_or_default();
+    /// Replays a scenario with logging on, and returns the last lines of its log.
+    pub(super) fn replay_with_log(scenario: &Scenario) -> String {
+        let mut runner = Self::new(scenario);
+        runner.simulation().event_log = Some(Vec::new());
+        let _ = runner.run_scenario(scenario);
+        let told = runner.simulation().event_log.take().unwrap_or_default();
         let last = told.len().saturating_sub(120);
         told[last..].join("\n")
     }
 
-    fn edit_config(&mut self, act: &ScenarioStep, first: bool) {
+    fn edit_config(&mut self, scenario_step: &ScenarioStep, first: bool) {
         let config = &mut self.config;
         config.address_mistakes = AddressMistakes::default();
         if first {
@@ -191,10 +192,10 @@ impl ScenarioRunner {
         }
         let servers: ServerSet = config
             .servers
-            .symmetric_difference(&servers_from_mask(act.toggled_servers))
+            .symmetric_difference(&servers_from_mask(scenario_step.toggled_servers))
             .copied()
             .collect();
-        if act.adds_second_network {
+        if scenario_step.adds_second_network {
             config.member_settings.listens_publicly = true;
             self.simulation
                 .lock()
@@ -206,41 +207,41 @@ impl ScenarioRunner {
         }
         config.members = config
             .servers
-            .difference(&servers_from_mask(act.servers_without_member))
+            .difference(&servers_from_mask(scenario_step.servers_without_member))
             .copied()
             .collect();
         if config.members.is_empty() {
             config.members.clone_from(&config.servers);
         }
-        config.member_settings.options += u32::from(act.changes_options);
-        if act.changes_options && act.new_options_are_invalid {
+        config.member_settings.options += u32::from(scenario_step.changes_options);
+        if scenario_step.changes_options && scenario_step.new_options_are_invalid {
             self.simulation
                 .lock()
                 .invalid_options
                 .insert(config.member_settings.options);
         }
-        for server in servers_from_mask(act.servers_with_new_peer_port).intersection(&config.servers) {
+        for server in servers_from_mask(scenario_step.servers_with_new_peer_port).intersection(&config.servers) {
             let port = config.peer_ports.entry(*server).or_default();
             *port = (*port + 1) % PEER_PORT_COUNT;
         }
         let known = self.state.member_servers();
-        for server in servers_from_mask(act.servers_with_new_address).intersection(&config.members) {
+        for server in servers_from_mask(scenario_step.servers_with_new_address).intersection(&config.members) {
             if known.contains(server) {
                 self.simulation.lock().change_address(*server);
             }
         }
-        if let Some((one, other)) = act.swapped_servers {
-            let world = self.simulation.lock();
+        if let Some((one, other)) = scenario_step.swapped_servers {
+            let simulation = self.simulation.lock();
             let holds =
-                |server| config.servers.contains(&server) && world.machines[server].installed_settings.is_some();
+                |server| config.servers.contains(&server) && simulation.machines[server].installed_settings.is_some();
             config.address_mistakes.swapped_servers =
                 Some((one, other)).filter(|_| one != other && holds(one) && holds(other));
         }
-        // Versions are changed where the plan knows what all members run. Those that no state knows of, or that could not be reached since
-        // an upgrade, the user has to look after.
+        // Versions are changed where the plan knows what all members run. Those that no state knows of, or that could
+        // not be reached since an upgrade, the user has to look after.
         let known = self.state.member_servers();
-        let world = self.simulation.lock();
-        let installed = world.machines.iter().enumerate();
+        let simulation = self.simulation.lock();
+        let installed = simulation.machines.iter().enumerate();
         let mut installed = installed.filter_map(|(server, machine)| Some((server, machine.installed_settings?)));
         let present = config.member_settings.minor_version;
         // A change that has stopped half-way is taken back.
@@ -249,25 +250,30 @@ impl ScenarioRunner {
             .map(|(_, files)| files.minor_version)
             .find(|minor| *minor != present);
         let next = match other {
-            _ if world.is_k3s => (present + 1).min(7),
+            _ if simulation.is_k3s => (present + 1).min(7),
             Some(other) => other,
-            None if present == 7 || (present == 6 && act.changes_options) => present - 1,
+            None if present == 7 || (present == 6 && scenario_step.changes_options) => present - 1,
             None => present + 1,
         };
         let all_fit = installed.all(|(server, files)| {
             known.contains(&server)
-                && (files.minor_version == present || (files.minor_version == next && !world.is_k3s))
-                && !world.invalid_options.contains(&files.options)
+                && (files.minor_version == present || (files.minor_version == next && !simulation.is_k3s))
+                && !simulation.invalid_options.contains(&files.options)
         });
-        if act.changes_version && all_fit && !act.renames_member_block && !self.state.has_deposed() {
+        if scenario_step.changes_version && all_fit && !scenario_step.renames_member_block && !self.state.has_deposed()
+        {
             config.member_settings.minor_version = next;
         }
     }
 
-    /// Whether members are to be upgraded. Those that join can't have another version than the others.
+    /// Whether any installed member has a different minor version than the configuration. Joining members can't have a
+    /// different version than the others.
     fn is_version_change_pending(&self) -> bool {
-        let world = self.simulation();
-        let mut installed = world.machines.iter().filter_map(|machine| machine.installed_settings);
+        let simulation = self.simulation();
+        let mut installed = simulation
+            .machines
+            .iter()
+            .filter_map(|machine| machine.installed_settings);
         installed.any(|files| files.minor_version != self.config.member_settings.minor_version)
     }
 
@@ -285,37 +291,42 @@ impl ScenarioRunner {
         )
     }
 
-    async fn apply_step(&mut self, act: &ScenarioStep) -> Result<(), InvariantViolation> {
+    async fn apply_step(&mut self, scenario_step: &ScenarioStep) -> Result<(), InvariantViolation> {
         let before = self.config.clone();
         self.log_event(|| format!("{before:?}"));
         let replace = Replacements {
-            members: servers_from_mask(act.members_to_replace),
-            create_before_destroy: act.create_before_destroy,
-            renames_member_block: act.renames_member_block && !self.is_version_change_pending(),
+            members: servers_from_mask(scenario_step.members_to_replace),
+            create_before_destroy: scenario_step.create_before_destroy,
+            renames_member_block: scenario_step.renames_member_block && !self.is_version_change_pending(),
         };
-        let Ok(run) = self.plan(&replace, act.parallelism, false) else {
+        let Ok(run) = self.plan(&replace, scenario_step.parallelism, false) else {
             // The user takes it back.
             self.config = before;
             self.revert_config_mistakes();
             return Ok(());
         };
         let run = RefCell::new(run);
-        // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from making one each.
-        let makes_objects = act.create_before_destroy || act.renames_member_block || self.state.has_deposed();
+        // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from
+        // making one each.
+        let makes_objects =
+            scenario_step.create_before_destroy || scenario_step.renames_member_block || self.state.has_deposed();
         // The same lock keeps two runs from giving a new permit of k3s each.
         let gives_permit = self.simulation().is_k3s && run.borrow().state.needs_new_permits();
-        let second =
-            match act.has_concurrent_run && !gives_permit && !makes_objects && self.state.has_untainted_cluster() {
-                true => self
-                    .plan(&Replacements::default(), act.parallelism, false)
-                    .ok()
-                    .map(RefCell::new),
-                false => None,
-            };
+        let second = match scenario_step.has_concurrent_run
+            && !gives_permit
+            && !makes_objects
+            && self.state.has_untainted_cluster()
+        {
+            true => self
+                .plan(&Replacements::default(), scenario_step.parallelism, false)
+                .ok()
+                .map(RefCell::new),
+            false => None,
+        };
         let killed = {
             let first = async {
                 let killed = async {
-                    match act.killed_at_step {
+                    match scenario_step.killed_at_step {
                         Some(step) => tokio::time::sleep(time_of_step(step)).await,
                         None => std::future::pending().await,
                     }
@@ -332,13 +343,13 @@ impl ScenarioRunner {
                 }
             };
             let stopped = async {
-                if let Some(step) = act.interrupted_at_step {
+                if let Some(step) = scenario_step.interrupted_at_step {
                     tokio::time::sleep(time_of_step(step)).await;
                     run.borrow_mut().interrupt();
                 }
             };
             let meanwhile = async {
-                tokio::join!(stopped, self.inject_scheduled_faults(act));
+                tokio::join!(stopped, self.inject_scheduled_faults(scenario_step));
                 std::future::pending::<()>().await;
             };
             let both = async { tokio::join!(first, other).0 };
@@ -357,7 +368,8 @@ impl ScenarioRunner {
             true => run.kill(&mut self.simulation()),
             false => run.state,
         };
-        // The state of the second run is lost. If only that run saw the quorum, the proof of it lasts only as long as the servers' disks.
+        // The state of the second run is lost. If only that run saw the quorum, the proof of it lasts only as long as
+        // the servers' disks.
         if second.is_some() && self.state.member_servers().is_empty() && !self.state.is_bootstrapped() {
             self.simulation()
                 .tokens_with_observed_quorum
@@ -366,8 +378,8 @@ impl ScenarioRunner {
         Ok(())
     }
 
-    async fn inject_scheduled_faults(&self, act: &ScenarioStep) {
-        let mut faults = act.faults.clone();
+    async fn inject_scheduled_faults(&self, scenario_step: &ScenarioStep) {
+        let mut faults = scenario_step.faults.clone();
         faults.sort_by_key(|(when, _)| *when);
         let start = Instant::now();
         for (when, fault) in faults {
@@ -376,7 +388,7 @@ impl ScenarioRunner {
         }
     }
 
-    /// The user takes back what was wrong.
+    /// Reverts the user's mistakes in the configuration: wrong addresses, and options with which etcd can't start.
     fn revert_config_mistakes(&mut self) {
         self.config.address_mistakes = AddressMistakes::default();
         while self
@@ -388,7 +400,8 @@ impl ScenarioRunner {
         }
     }
 
-    /// Time passes until all of this is over.
+    /// Runs the future `over` to completion while the simulation's background events run. Fails if an invariant is
+    /// violated, or if the future hangs.
     async fn run_with_background_events<T>(&self, over: impl Future<Output = T>) -> Result<T, InvariantViolation> {
         let outcome = tokio::select! {
             biased;
@@ -402,25 +415,26 @@ impl ScenarioRunner {
         }
     }
 
-    /// Long enough for everything that comes about by itself.
+    /// Advances the simulation far enough for everything that happens by itself, such as restarts, elections, and the
+    /// expiry of killed processes' locks.
     fn let_cluster_settle(&self) -> Result<(), InvariantViolation> {
-        let mut world = self.simulation();
+        let mut simulation = self.simulation();
         for _ in 0..4 {
-            world.run_background_step()?;
+            simulation.run_background_step()?;
         }
-        let killed = world.killed_processes.clone();
-        for of in &mut world.cluster_histories {
+        let killed = simulation.killed_processes.clone();
+        for of in &mut simulation.cluster_histories {
             of.lock_holder = of.lock_holder.filter(|lock| !killed.contains(lock));
         }
         Ok(())
     }
 
-    /// Whether nothing but the provider is needed for the cluster to live.
+    /// Whether a quorum of the voters has intact data, so that the provider alone can make the cluster available.
     fn quorum_has_intact_data(&self) -> bool {
         self.has_quorum_where(|_| true)
     }
 
-    /// Whether a quorum runs, and has the present addresses of the others.
+    /// Whether a quorum of the voters is running, and has the current addresses of the other servers.
     fn has_running_quorum(&self) -> bool {
         let now = self.simulation().addresses(&(0..MAX_SERVERS).collect());
         self.has_quorum_where(|machine| {
@@ -433,15 +447,15 @@ impl ScenarioRunner {
     }
 
     fn has_quorum_where(&self, counts: impl Fn(&Machine) -> bool) -> bool {
-        let world = self.simulation();
-        let mut led = world
+        let simulation = self.simulation();
+        let mut led = simulation
             .cluster_histories
             .iter()
             .enumerate()
             .filter(|(_, of)| of.ever_had_leader && !of.is_defunct);
         led.next().is_some_and(|(history, of)| {
             let with_data = voters(of.member_list()).filter(|(id, one)| {
-                let machine = &world.machines[one.server];
+                let machine = &simulation.machines[one.server];
                 counts(machine)
                     && machine
                         .intact_data()
@@ -451,7 +465,7 @@ impl ScenarioRunner {
         })
     }
 
-    /// Kills the run after so many steps, and returns its state.
+    /// Runs an apply, kills Terraform after `steps` steps of simulated time, and returns the resulting Terraform state.
     async fn run_and_kill(&self, run: TerraformRun, steps: usize) -> Result<TerraformState, InvariantViolation> {
         let run = RefCell::new(run);
         let cut = async {

@@ -1,5 +1,5 @@
-//! The world as all calls share it, and its time. The test clock pauses while any task can run, then jumps to the next timer. So hours pass in
-//! milliseconds, always in the same order.
+//! The simulation's state as all calls share it, and simulated time. The test clock pauses while any task can run, then
+//! jumps to the next timer. So hours pass in milliseconds, always in the same order.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,16 +12,17 @@ use super::machine::ServerSet;
 pub(super) struct SharedSimulation(Arc<Mutex<Simulation>>);
 
 impl SharedSimulation {
-    pub(super) fn new(world: Simulation) -> Self {
-        Self(Arc::new(Mutex::new(world)))
+    pub(super) fn new(simulation: Simulation) -> Self {
+        Self(Arc::new(Mutex::new(simulation)))
     }
 
-    /// Not to be held while anything is awaited.
+    /// Locks the simulation's state. The guard must not be held across an `await`.
     pub(super) fn lock(&self) -> MutexGuard<'_, Simulation> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// So long as a script or a question takes: some milliseconds, now and then a second.
+    /// Sleeps for a random time that represents the latency of a script or a query, between a few milliseconds and
+    /// about half a second.
     pub(super) async fn simulate_latency(&self) {
         let time = self.lock().rng.random_duration(2, 9);
         tokio::time::sleep(time).await;
@@ -37,34 +38,34 @@ impl SharedSimulation {
     /// Closes the stale connections of these servers.
     pub(super) async fn close_stale_connections(&self, servers: &ServerSet) {
         self.simulate_latency().await;
-        let mut world = self.lock();
+        let mut simulation = self.lock();
         for server in servers {
-            if world.machines[*server].is_up {
-                world.reconnect_to_peers(*server);
+            if simulation.machines[*server].is_up {
+                simulation.reconnect_to_peers(*server);
             }
         }
     }
 
-    /// Runs the world's background events until an invariant breaks.
+    /// Runs the simulation's background events, such as elections and client writes, until an invariant is violated.
     pub(super) async fn run_background_events(&self) {
         loop {
             let time = self.lock().rng.random_duration(2, 13);
             tokio::time::sleep(time).await;
-            let mut world = self.lock();
-            if let Err(violation) = world.run_background_step() {
-                world.record_violation(violation);
+            let mut simulation = self.lock();
+            if let Err(violation) = simulation.run_background_step() {
+                simulation.record_violation(violation);
             }
-            if world.rng.one_in(2) {
-                world.simulate_client_write();
+            if simulation.rng.one_in(2) {
+                simulation.simulate_client_write();
             }
-            if world.first_violation.is_some() {
+            if simulation.first_violation.is_some() {
                 return;
             }
         }
     }
 }
 
-/// A time of the story.
+/// Converts a scenario's step number into simulated time, at 20 ms for each step.
 pub(super) fn time_of_step(step: usize) -> Duration {
     Duration::from_millis(20 * step as u64)
 }

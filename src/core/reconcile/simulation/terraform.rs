@@ -1,5 +1,5 @@
-//! A model of Terraform and the blocks. It refreshes and plans like `blocks/resource/member/mod.rs`, `blocks/resource/cluster/mod.rs` and `plan.rs`. It makes the
-//! calls in any order that Terraform may choose.
+//! A model of Terraform and the blocks. It refreshes and plans like `blocks/resource/member/mod.rs`,
+//! `blocks/resource/cluster/mod.rs` and `plan.rs`. It makes the calls in any order that Terraform may choose.
 
 mod calls;
 mod checks;
@@ -26,19 +26,19 @@ use state::{ClusterState, MemberResourceState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
-    /// `servers` of the cluster.
+    /// The value of `servers` in the cluster resource.
     pub servers: ServerSet,
-    /// `for_each` of the members.
+    /// The servers in `for_each` of the member resource.
     pub members: ServerSet,
-    /// The same for all but the port.
+    /// The settings that all members share. The peer port is set for each server in `peer_ports`.
     pub member_settings: MemberSettings,
-    /// Where members listen for peers; 0 if nothing is said.
+    /// The port on which each member listens for peers. A server that is not in the map uses port 0.
     pub peer_ports: PeerPorts,
     pub address_mistakes: AddressMistakes,
 }
 
 impl Config {
-    /// The desired state of this server's member.
+    /// Returns the desired settings of this server's member, including its peer port.
     pub(super) fn settings_for(&self, server: ServerId) -> MemberSettings {
         MemberSettings {
             peer_port: self.peer_ports.get(&server).copied().unwrap_or_default(),
@@ -63,13 +63,13 @@ impl Config {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replacements {
     pub members: ServerSet,
-    /// Their successors are created before the delete (`create_before_destroy`).
+    /// Whether the successors of the replaced members are created before the old objects are deleted.
     pub create_before_destroy: bool,
-    /// The block of all members gets another name, without `moved`.
+    /// Whether the resource block of all members is renamed, without a `moved` block.
     pub renames_member_block: bool,
 }
 
-/// A call that is to be made.
+/// A call to the provider that Terraform has planned, and not started yet.
 enum PlannedCall {
     DeleteMember(MemberDelete),
     Cluster(ClusterCall),
@@ -82,13 +82,14 @@ struct MemberDelete {
     delete_reason: DeleteReason,
     cluster_servers: ServerSet,
     object_id: TerraformObjectId,
-    /// Its block has another name than that of a member which comes. So neither waits for the other.
+    /// Whether the deleted object's resource block has left the configuration. Its delete and the create of a member in
+    /// a block with another name then don't wait for each other.
     is_orphan: bool,
-    /// Whether this process has made a newer object of the same member.
+    /// Whether this process has created a newer Terraform object for the same member.
     is_superseded: bool,
 }
 
-/// A call that was made, with what is to become of the state.
+/// A call to the provider that has returned, with the data that is needed to update Terraform's state.
 enum CompletedCall {
     DeleteMember(MemberDelete),
     Cluster(cluster::ClusterCallResult),
@@ -97,7 +98,7 @@ enum CompletedCall {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ActiveCall {
-    /// Whether its object is an orphan.
+    /// The delete of the member on a server is in progress. The flag is true if its Terraform object is an orphan.
     DeleteMember(ServerId, bool),
     Cluster,
     ApplyMember,
@@ -105,17 +106,17 @@ enum ActiveCall {
 
 pub(super) struct TerraformRun {
     pub state: TerraformState,
-    /// Whether the cluster is known to be founded.
+    /// Whether the cluster is bootstrapped, or `None` if that is unknown.
     is_bootstrapped: Option<bool>,
     planned_cluster: Option<ClusterState>,
     token: u32,
     processes: Vec<ProviderProcess>,
     parallelism: usize,
-    /// `terraform destroy`, which refreshes in another process than it plans in.
+    /// Whether the run is `terraform destroy`, which refreshes in one provider process and plans in another.
     is_destroy_command: bool,
     pending_calls: Vec<PlannedCall>,
     active_calls: BTreeMap<usize, ActiveCall>,
-    /// Replaced members whose successors are created first.
+    /// The replaced members whose successors are created before the old objects are deleted.
     create_before_destroy: ServerSet,
     last_call_id: usize,
     pub failed_calls: Vec<(Option<ServerId>, CallError)>,
@@ -131,9 +132,10 @@ pub(super) enum PlanRefusal {
 }
 
 impl TerraformRun {
-    /// Refreshes and plans. `token` is for a cluster that is new.
+    /// Refreshes the state, and plans an apply of `config`, or a destroy if `config` is `None`. `token` is used only if
+    /// a new cluster is created.
     pub(super) fn plan(
-        world: &mut Simulation,
+        simulation: &mut Simulation,
         state: &TerraformState,
         config: Option<&Config>,
         replace: &Replacements,
@@ -141,29 +143,29 @@ impl TerraformRun {
         (processes, parallelism): (usize, usize),
     ) -> Result<Self, PlanRefusal> {
         let mut state = state.clone();
-        state.refresh(world);
+        state.refresh(simulation);
         // Another run may have made members that this state does not have.
         let logs = state
             .members
             .iter()
-            .filter_map(|(server, one)| Some((world.machines[*server].data?, *server, one)));
-        world.member_owners = logs
+            .filter_map(|(server, one)| Some((simulation.machines[*server].data?, *server, one)));
+        simulation.member_owners = logs
             .map(|(log, server, one)| ((log.history_index, log.member_id, server), one.object_id.clone()))
             .collect();
-        let addresses = world.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
+        let addresses = simulation.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
         let is_bootstrapped = state
             .cluster
             .as_ref()
             .and_then(|cluster| match cluster.bootstrap_phase {
                 BootstrapPhase::Bootstrapped => Some(true),
-                _ => observe_bootstrapped(world, cluster.token, &cluster.initial_members, &cluster.servers),
+                _ => observe_bootstrapped(simulation, cluster.token, &cluster.initial_members, &cluster.servers),
             });
         if replace.renames_member_block {
             let before = std::mem::take(&mut state.members).into_iter();
             let before = before.map(|(server, one)| (server, MemberResourceState { is_orphan: true, ..one }));
             state.deposed.extend(before);
         }
-        state.check_plan(world, config, &replace.members)?;
+        state.check_plan(simulation, config, &replace.members)?;
         let first = token * 8;
         let mut run = Self {
             token: state.cluster.as_ref().map_or(token, |cluster| cluster.token),
@@ -174,7 +176,7 @@ impl TerraformRun {
                 .map(|number| ProviderProcess::new(first + number as u32))
                 .collect(),
             parallelism,
-            is_destroy_command: config.is_none() && world.rng.one_in(2),
+            is_destroy_command: config.is_none() && simulation.rng.one_in(2),
             pending_calls: Vec::new(),
             active_calls: BTreeMap::new(),
             create_before_destroy: Some(&replace.members)
@@ -213,13 +215,13 @@ impl TerraformRun {
         let after = self.plan_cluster(config, addresses, token)?;
         self.pending_calls.extend(self.state.deletes_of_deposed());
         for (server, one) in &self.state.members {
-            let fate = match (config.members.contains(server), replace.contains(server)) {
+            let delete_reason = match (config.members.contains(server), replace.contains(server)) {
                 (false, _) => DeleteReason::PermanentRemoval,
                 (true, true) if !self.create_before_destroy.contains(server) => DeleteReason::Replacement,
                 (true, _) => continue,
             };
             self.pending_calls
-                .push(PlannedCall::DeleteMember(one.plan_delete(*server, fate)));
+                .push(PlannedCall::DeleteMember(one.plan_delete(*server, delete_reason)));
         }
         for server in &config.members {
             let prior = self.state.members.get(server).filter(|_| !replace.contains(server));
@@ -291,7 +293,8 @@ impl TerraformRun {
         Ok(())
     }
 
-    /// `blocks/resource/cluster/plan.rs`: returns what the cluster is to be.
+    /// Plans the call for the cluster resource, like `blocks/resource/cluster/plan.rs`, and returns the cluster's
+    /// planned state.
     fn plan_cluster(
         &mut self,
         config: &Config,
@@ -324,13 +327,13 @@ impl TerraformRun {
         }
         let moved = before.peer_ports != fresh.peer_ports || before.addresses != fresh.addresses;
         let changed = moved || config.address_mistakes != AddressMistakes::default();
-        let founded = self.is_bootstrapped == Some(true);
+        let bootstrapped = self.is_bootstrapped == Some(true);
         let updates = changed || before.bootstrap_phase == BootstrapPhase::NeedsNewPermits || before.has_outdated_views;
         let after = ClusterState {
             token: before.token,
             initial_members: before.initial_members.clone(),
             bootstrap_phase: match before.bootstrap_phase {
-                BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits if !(founded && updates) => {
+                BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits if !(bootstrapped && updates) => {
                     BootstrapPhase::PermitsIssued
                 }
                 _ => BootstrapPhase::Bootstrapped,
@@ -351,7 +354,7 @@ impl TerraformRun {
         Ok(after)
     }
 
-    /// Leaves out the deletes of objects that have successors, or were to have them, and the creates of these.
+    /// Removes from the plan all deletes and creates for the servers that have a deposed object.
     pub(super) fn skip_deposed_members(&mut self) {
         let deposed: ServerSet = self.state.deposed.iter().map(|(server, _)| *server).collect();
         self.pending_calls.retain(|planned| match planned {
@@ -371,15 +374,16 @@ impl TerraformRun {
         self.processes.iter().for_each(|process| process.stop_token.cancel());
     }
 
-    /// Kills Terraform. The state has the calls that completed.
-    pub(super) fn kill(self, world: &mut Simulation) -> TerraformState {
-        world
+    /// Kills Terraform, and returns its state, which has the results of the completed calls only.
+    pub(super) fn kill(self, simulation: &mut Simulation) -> TerraformState {
+        simulation
             .killed_processes
             .extend(self.processes.iter().map(|process| process.id));
         self.state
     }
 
-    /// Whether a delete is to be made or goes on. `which` gets its server, and whether its object is an orphan.
+    /// Whether any pending or active delete satisfies the predicate `which`. The predicate gets the delete's server,
+    /// and whether its object is an orphan.
     fn has_unfinished_delete(&self, which: impl Fn(ServerId, bool) -> bool) -> bool {
         let todo = self.pending_calls.iter().filter_map(|planned| match planned {
             PlannedCall::DeleteMember(delete) => Some((delete.server, delete.is_orphan)),
@@ -392,7 +396,9 @@ impl TerraformRun {
         todo.chain(active).any(|(server, orphan)| which(server, orphan))
     }
 
-    /// An update waits for the deletes of members whose block is still there, and not for those of orphans: so do Terraform 1.11 and 1.15.
+    /// Whether Terraform may start a planned call, because no call that it depends on is pending or active. As in
+    /// Terraform 1.11 and 1.15, the cluster's update waits for the deletes of members whose block still exists, but not
+    /// for those of orphans.
     fn dependencies_are_done(&self, planned: &PlannedCall) -> bool {
         let cluster = || {
             let goes = self.active_calls.values().any(|one| *one == ActiveCall::Cluster);
@@ -436,8 +442,8 @@ impl TerraformRun {
         server.map_or(0, |server| server % self.processes.len())
     }
 
-    fn record_call_result(&mut self, done: CompletedCall, outcome: CallOutcome, world: &mut Simulation) {
-        let well = matches!(outcome, CallOutcome::Done);
+    fn record_call_result(&mut self, done: CompletedCall, outcome: CallOutcome, simulation: &mut Simulation) {
+        let healthy = matches!(outcome, CallOutcome::Done);
         let failed = match &outcome {
             CallOutcome::Failed(why) => Some(why.clone()),
             _ => None,
@@ -449,13 +455,15 @@ impl TerraformRun {
             CompletedCall::Cluster(_) => None,
         };
         match done {
-            CompletedCall::DeleteMember(delete) if well => self.state.remove_object(delete.server, &delete.object_id),
+            CompletedCall::DeleteMember(delete) if healthy => {
+                self.state.remove_object(delete.server, &delete.object_id)
+            }
             CompletedCall::DeleteMember(delete) => self.skip_after_failed_delete(&delete),
             CompletedCall::Cluster(made) => {
                 if made.cleaned_up_tainted {
                     self.state.cluster = None;
                 }
-                if well || (made.wrote_to_servers && matches!(outcome, CallOutcome::Failed(_))) {
+                if healthy || (made.wrote_to_servers && matches!(outcome, CallOutcome::Failed(_))) {
                     let prior = std::mem::replace(&mut self.state.cluster, self.planned_cluster.clone());
                     if let Some(cluster) = &mut self.state.cluster {
                         let changed = prior
@@ -486,11 +494,11 @@ impl TerraformRun {
                             .addresses
                             .extend(remaining.map(|(server, address)| (*server, *address)));
                         cluster.has_outdated_views = !made.servers_without_view.is_empty();
-                        // Terraform makes again what it could not create.
-                        cluster.tainted = !well && prior.is_none();
+                        // Terraform taints a resource whose create failed, and creates it again.
+                        cluster.tainted = !healthy && prior.is_none();
                     }
                 }
-                if !well {
+                if !healthy {
                     self.skip_dependent_calls(|_| true);
                 }
             }
@@ -506,13 +514,13 @@ impl TerraformRun {
                 let deposed = deposed.filter(|_| self.create_before_destroy.contains(&server));
                 match &outcome {
                     CallOutcome::Done => {
-                        if let Some(log) = world.machines[server].data {
+                        if let Some(log) = simulation.machines[server].data {
                             let of = (log.history_index, log.member_id, server);
-                            world.member_owners.insert(of, planned.object_id.clone());
+                            simulation.member_owners.insert(of, planned.object_id.clone());
                         }
                         self.state.members.insert(server, planned);
                         if let Some(at) = deposed {
-                            world.count_event("created before the delete");
+                            simulation.count_event("created before the delete");
                             let delete = self.state.deposed[at]
                                 .1
                                 .plan_delete(server, DeleteReason::PermanentRemoval);
@@ -526,10 +534,10 @@ impl TerraformRun {
                         planned.is_verified = false;
                         self.state.members.insert(server, planned);
                     }
-                    CallOutcome::Failed(CallError::Unreachable) if views_only && !world.machines[server].is_up => {
+                    CallOutcome::Failed(CallError::Unreachable) if views_only && !simulation.machines[server].is_up => {
                         planned.has_unwritten_view = true;
                         self.state.members.insert(server, planned);
-                        world.log_event(|| format!("s{server} can't be reached, and only its view is to change"));
+                        simulation.log_event(|| format!("s{server} can't be reached, and only its view is to change"));
                         return;
                     }
                     // Terraform keeps the object before it.
@@ -541,7 +549,7 @@ impl TerraformRun {
                 }
             }
         }
-        world.log_event(|| {
+        simulation.log_event(|| {
             format!(
                 "{}: {outcome:?}",
                 server.map_or("cluster".to_owned(), |server| format!("s{server}"))

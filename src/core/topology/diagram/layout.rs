@@ -1,21 +1,21 @@
-//! The layout of the SVG picture. The first network is a column at the left, the second one at the right, the third a row at the bottom, the fourth
-//! one at the top; further ones go on the two columns. Lines between networks run through the free space in the middle, those within a network along
-//! its outer side: none runs behind a server.
+//! The layout of the SVG picture. The first network is a column at the left, the second one at the right, the third a
+//! row at the bottom, the fourth one at the top; further ones go on the two columns. Lines between networks run through
+//! the free space in the middle, those within a network along its outer side: none runs behind a server.
 
 use std::collections::BTreeMap;
 
 use super::{Diagram, ServerNode};
 
 pub(super) const CARD_HEIGHT: f64 = 74.0;
-/// Between two cards.
+/// The space between two server cards.
 const CARD_GAP: f64 = 26.0;
-/// Around the cards of a network: also room for the lines within it.
+/// The space around the cards of a network, which also holds the lines within that network.
 const NETWORK_MARGIN: f64 = 40.0;
-/// Above the cards of a network, for its name.
+/// The space above the cards of a network, for its name.
 const NETWORK_HEADING_HEIGHT: f64 = 34.0;
-/// Around everything.
+/// The space around the whole diagram.
 pub(super) const PAGE_MARGIN: f64 = 24.0;
-/// Above everything, for the title.
+/// The space at the top of the diagram, for its title.
 pub(super) const TITLE_HEIGHT: f64 = 44.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(super) struct NetworkBox<'a> {
 #[derive(Debug)]
 pub(super) struct Layout<'a> {
     pub(super) width: f64,
-    /// Excludes the part below the networks.
+    /// The height of the area with the networks, without the legend below them.
     pub(super) height: f64,
     pub(super) boxes: Vec<NetworkBox<'a>>,
 }
@@ -74,7 +74,7 @@ impl<'a> Layout<'a> {
         let row_height = NETWORK_HEADING_HEIGHT + CARD_HEIGHT + NETWORK_MARGIN;
         let (left, right, bottom, top) = (of_side(0), of_side(1), of_side(2), of_side(3));
         let columns_height = column_height(left).max(column_height(right));
-        // Room for the lines, and for the round trips on them.
+        // Space for the lines, and for the round trips on them.
         let middle = if right.is_empty() { 0.0 } else { 250.0 };
         let columns = if right.is_empty() { 1.0 } else { 2.0 };
         let inner = (columns * column_width + middle)
@@ -155,7 +155,7 @@ impl<'a> NetworkBox<'a> {
         })
     }
 
-    /// With a card for each place, whose corner is where `corner` says for its number.
+    /// Builds a network's box with a card for each server. `corner` gives the top left corner of a card from its index.
     fn new(
         name: &'a str,
         side: Side,
@@ -186,7 +186,7 @@ fn row_box_width(cards: usize, card: f64) -> f64 {
     count_as_f64(cards) * (card + CARD_GAP) - CARD_GAP + 2.0 * NETWORK_MARGIN
 }
 
-/// As wide as the longest text in any card: 7.3 for each character of its monospaced lines.
+/// The width of all server cards, which fits the longest text in any card at 7.3 units for each monospaced character.
 fn card_width(diagram: &Diagram) -> f64 {
     let places = diagram.networks.values().flatten();
     let longest = places.flat_map(|place| {
@@ -200,7 +200,7 @@ fn card_width(diagram: &Diagram) -> f64 {
     (count_as_f64(longest.max().unwrap_or(0)) * 7.3 + 20.0).max(150.0)
 }
 
-/// Numbers of things in a picture are small.
+/// Converts a count to `f64`. Counts in a diagram are small, so nothing is lost.
 pub(super) fn count_as_f64(number: usize) -> f64 {
     u32::try_from(number).map_or(f64::from(u32::MAX), f64::from)
 }

@@ -85,7 +85,7 @@ fn server_label(place: &ServerNode) -> String {
     label
 }
 
-/// Within the quotes of a label.
+/// Escapes text for use within the quotes of a Mermaid label.
 fn escape_label(text: &str) -> String {
     // A number sign begins an entity, and a backtick makes Markdown of the label.
     text.replace('#', "#35;")

@@ -1,7 +1,9 @@
-//! A picture of who dials whom by which address: networks as boxes, servers in them, round trips between them. PURE.
+//! A diagram of which server dials which, and by which address: networks as boxes, servers in them, and round trips
+//! between them.
 //!
-//! By which address a server is dialled depends on nothing but whether the other one is in its network. So the addresses are on the server's card,
-//! and a line's colour says which one it uses. Labels on 42 directed pairs would be unreadable.
+//! The address by which a server is dialed depends only on whether the other server is in its network. So the addresses
+//! are on the server's card, and a line's color shows which one it uses. Labels on 42 directed pairs would be
+//! unreadable.
 
 mod layout;
 mod mermaid;
@@ -19,30 +21,30 @@ pub struct Diagram {
     pub title: String,
     /// The servers by network, both sorted by name.
     pub networks: BTreeMap<String, Vec<ServerNode>>,
-    /// Every pair once.
+    /// One edge for each unordered pair of servers.
     pub edges: Vec<Edge>,
 }
 
-/// A server in the picture.
+/// A server in the diagram.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServerNode {
     pub name: String,
-    /// The address for its own network.
+    /// The address at which servers of the same network dial this server.
     pub private_address: IpAddr,
-    /// How other networks reach it: its address, or the servers that take its edges.
+    /// How other networks reach the server: its public address, or `via` and the names of its relays.
     pub public_address_label: Option<String>,
-    /// Its member's health; `None` if it was not observed.
+    /// The health of the server's member; `None` if it was not observed.
     pub health: Option<NodeHealth>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeHealth {
-    /// It takes part, and leads.
+    /// The member is healthy, and is the leader.
     Leader,
     Healthy,
-    /// It takes part, and doesn't vote.
+    /// The member is healthy, and doesn't vote.
     Learner,
-    /// It does not take part.
+    /// The member does not take part in the cluster.
     Down,
 }
 
@@ -53,23 +55,23 @@ pub struct Edge {
     pub second_server: String,
     /// The longer of both round trips, in ms, where it is known.
     pub rtt_ms: Option<f64>,
-    /// The directions that are dead, each as who dials whom.
+    /// The directions in which the connection fails, each as (from, to).
     pub dead_directions: Vec<(String, String)>,
 }
 
-/// The observed state of one directed pair.
+/// The observed state of the connection from one server to another.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedConnection {
     pub from: String,
-    /// The server that it connects to.
+    /// The server that `from` connects to.
     pub to: String,
-    /// The round trip in ms, where it is known.
+    /// The round trip from `from` to `to` in ms, if it was measured.
     pub rtt_ms: Option<f64>,
     pub is_dead: bool,
 }
 
 impl Diagram {
-    /// The picture of a topology as it is meant to be.
+    /// The diagram of a topology as it is configured, without observed health or round trips.
     #[must_use]
     pub fn from_topology(topology: &Topology, title: &str) -> Self {
         let relays = relays_by_outbound_server(topology);
@@ -134,13 +136,13 @@ impl Diagram {
         mermaid::draw(self)
     }
 
-    /// As an SVG image that needs nothing else, for light and dark pages.
+    /// Renders the diagram as a self-contained SVG image, for light and dark pages.
     #[must_use]
     pub fn to_svg(&self) -> String {
         svg::draw(self)
     }
 
-    /// The address by which a server is dialled by this other one.
+    /// The address at which the server `by` dials the server `of`.
     fn dialed_address(&self, of: &str, by: &str) -> Option<String> {
         let inside = self.network_of_server(of)? == self.network_of_server(by)?;
         let place = self.networks.values().flatten().find(|place| place.name == of)?;
@@ -157,7 +159,8 @@ impl Diagram {
         found.map(|(network, _)| network.as_str())
     }
 
-    /// Whether one of the ends is down: its edges are then gone with it, which is no news.
+    /// Whether the server at either end of the edge is down. The edge then fails for that reason alone, and is not
+    /// shown as a separate problem.
     fn has_down_endpoint(&self, edge: &Edge) -> bool {
         let mut places = self.networks.values().flatten();
         places.any(|place| {
@@ -166,12 +169,13 @@ impl Diagram {
         })
     }
 
-    /// Whether both ends are in one network.
+    /// Whether both servers of the edge are in the same network.
     fn is_within_one_network(&self, edge: &Edge) -> bool {
         self.network_of_server(&edge.first_server) == self.network_of_server(&edge.second_server)
     }
 
-    /// The round trips between two networks (or within one) as a text; `None` where none is known.
+    /// The label for the round trips between two networks, or within one, such as `38 to 41 ms`; `None` if none was
+    /// measured.
     fn round_trip_label(&self, one: &str, other: &str) -> Option<String> {
         let between = self.edges.iter().filter(|edge| {
             let ends = (

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::layout::{Layout, NetworkBox, PAGE_MARGIN, Rect, Side, TITLE_HEIGHT, count_as_f64};
 use super::{Diagram, Edge, NodeHealth, ServerNode};
 
-/// How many dead directions are listed by name.
+/// How many failed directions of connections are listed by name below the diagram.
 const MAX_LISTED_DEAD_DIRECTIONS: usize = 8;
 const TEXT_LINE_HEIGHT: f64 = 20.0;
 
@@ -42,7 +42,7 @@ pub(super) fn draw(diagram: &Diagram) -> String {
         .boxes
         .iter()
         .for_each(|network| draw_network_box(&mut svg, diagram, network));
-    // The dead ones last: above the others.
+    // Dead edges are drawn last, so that they lie above the others.
     let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) =
         diagram.edges.iter().partition(|edge| !edge.dead_directions.is_empty());
     for edge in live.into_iter().chain(dead_edges) {
@@ -152,7 +152,7 @@ fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
     address("out", "outside", place.public_address_label.clone(), y + 63.0);
 }
 
-/// Where lines to other networks begin, and which way they leave.
+/// The point on a card at which lines to other networks begin, and the direction in which they leave.
 fn inner_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
@@ -163,7 +163,7 @@ fn inner_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     }
 }
 
-/// Where lines within the network begin, and which way they bulge: its outer side.
+/// The point on a card's outer side at which lines within its network begin, and the direction in which they bulge.
 fn outer_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
@@ -222,7 +222,7 @@ fn edge_path_data(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Op
     ))
 }
 
-/// A text in the middle between each two networks.
+/// Draws a label with the round trips midway between each two networks.
 fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>) {
     let middle = |network: &NetworkBox<'_>| {
         let ends = network

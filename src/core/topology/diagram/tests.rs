@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::{Diagram, NodeHealth, ObservedConnection};
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 
-/// So many servers in each of the networks `frankfurt`, `home`, `office`.
+/// A topology with these numbers of servers in the networks `frankfurt`, `home`, `office` and so on.
 fn topology(layout: &[usize]) -> Topology {
     let networks = ["frankfurt", "home", "office", "paris", "rome"];
     let servers = layout

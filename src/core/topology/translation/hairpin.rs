@@ -1,34 +1,39 @@
-//! Rules by which pods reach the API servers of their own network, although the `kubernetes` Service lists public addresses.
+//! Rules by which pods reach the API servers of their own network, although the `kubernetes` Service lists public
+//! addresses.
 //!
-//! kube-proxy translates the Service's address to a public one, and netfilter translates a destination only once. So these rules rewrite the packets
-//! of such a connection without state: after kube-proxy on the way out, and before connection tracking on the way back. They know an answer by the
-//! source that they gave to the connection.
+//! kube-proxy translates the Service's address to a public one, and netfilter translates a destination only once. So
+//! these rules rewrite the packets of such a connection without state: after kube-proxy on the way out, and before
+//! connection tracking on the way back. They recognize a reply by the source that they gave to the connection.
 
 use std::net::Ipv4Addr;
 
 pub(super) const KUBE_API_PORT: u16 = 6443;
-/// The source ports of a rewritten connection to a neighbour. Other connections to its API server are kept out of them.
+/// The source ports of a rewritten connection to a neighbor's API server. Other connections to that API server are kept
+/// out of this range.
 const REWRITTEN_SOURCE_PORTS: &str = "61000-65535";
 const ORDINARY_SOURCE_PORTS: &str = "1024-60999";
 /// The source of a rewritten connection to the server itself: the dummy address of RFC 7600.
 const SELF_CONNECTION_SOURCE_IP: &str = "192.0.0.8";
 
-/// The rules by the place at which they act.
+/// The nftables rules by which pods reach the API servers of their own network, grouped by the chain in which they act.
 #[derive(Default)]
 pub(super) struct HairpinRules {
-    /// After kube-proxy's translation, for pods and for the server's own processes.
+    /// The rules that rewrite the destination of requests after kube-proxy's translation, for pods and for the server's
+    /// own processes.
     pub request_rewrite_rules: Vec<String>,
     pub snat_rules: Vec<String>,
     pub self_snat_rules: Vec<String>,
-    /// Before connection tracking.
+    /// The rules that give a neighbor's replies its public address as their source, before connection tracking.
     pub reply_rewrite_rules: Vec<String>,
     pub self_reply_rewrite_rules: Vec<String>,
-    /// After it. The reverse path filter must see the address that the answer came from.
+    /// The rules that act after connection tracking. The reverse path filter must see the address that a reply really
+    /// came from.
     pub after_conntrack_rules: Vec<String>,
 }
 
 impl HairpinRules {
-    /// Adds a server of this network. `own` is the private address of the server that gets the rules.
+    /// Adds the rules for reaching one server of this network. `own` is the private address of the server that gets the
+    /// rules.
     pub(super) fn add_server(&mut self, own: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
         let to = format!("ip daddr {private} tcp dport {KUBE_API_PORT}");
         let rewritten = format!("{to} ct reply ip saddr {public}");
@@ -42,7 +47,8 @@ impl HairpinRules {
             self.self_reply_rewrite_rules.push(format!(
                 "ip daddr {SELF_CONNECTION_SOURCE_IP} tcp sport {KUBE_API_PORT} ip saddr set {public}"
             ));
-            // On the loopback interface the translation runs once more. If it changed the address, the kernel would route the packet as a foreign one.
+            // On the loopback interface the translation runs once more. If it changed the address, the kernel would
+            // route the packet as a foreign one.
             self.after_conntrack_rules.push(format!(
                 "iif \"lo\" ip saddr {SELF_CONNECTION_SOURCE_IP} tcp dport {KUBE_API_PORT} ip daddr set {public}"
             ));

@@ -1,4 +1,4 @@
-//! The rules of nftables that make a server's translation.
+//! The nftables rules that implement a server's address translation.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use super::{AddressTranslation, ETCD_PORTS, Ipv4Addresses, KUBELET_PORT, WIREGUA
 use crate::core::topology::names::ServerName;
 
 impl AddressTranslation {
-    /// A server's rules, for `nft -f`: one transaction, which replaces those that there are.
+    /// A server's NAT rules as input for `nft -f`: one transaction, which replaces the existing rules.
     #[must_use]
     pub fn nft_ruleset(&self, viewer: &ServerName) -> String {
         let table = self.nft_table();
@@ -101,7 +101,9 @@ impl AddressTranslation {
         both.filter(|(private, public)| private != public).collect()
     }
 
-    /// To each member the way that this server has to it, and past a router without hairpin to the servers of its own network.
+    /// The rules that redirect a server's outgoing connections: from each member address to the address by which this
+    /// server reaches that member, and from the public to the private addresses of its own network, whose router may
+    /// lack hairpin NAT.
     fn outgoing_dnat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let mut rules = Vec::new();
         for (name, target) in self.nat_targets(viewer) {
@@ -154,8 +156,8 @@ impl AddressTranslation {
             return Vec::new();
         };
         // Without NAT, other networks' packets arrive with the public address, at which k3s' etcd does not listen.
-        let is_dialled = !server.outbound_only && self.servers.values().any(|other| other.network != server.network);
-        let public = place.public.filter(|public| is_dialled && *public != place.private);
+        let is_dialed = !server.outbound_only && self.servers.values().any(|other| other.network != server.network);
+        let public = place.public.filter(|public| is_dialed && *public != place.private);
         let others = [Some(place.private), public].into_iter().flatten();
         others
             .filter(|address| address != member)
@@ -168,8 +170,10 @@ impl AddressTranslation {
             .collect()
     }
 
-    /// The kernel chooses a source before the destination is translated. On a server with a public and a private interface the connection then leaves
-    /// by the other interface, and clouds drop packets with a source that is not the interface's.
+    /// The rules that give a translated connection the source address of the interface that it leaves by. The kernel
+    /// chooses a source before the destination is translated. On a server with a public and a private interface the
+    /// connection then leaves by the other interface, and clouds drop packets with a source that is not the
+    /// interface's.
     fn interface_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let Some(own) = self
             .servers
@@ -194,7 +198,7 @@ impl AddressTranslation {
         rules
     }
 
-    /// The addresses in other networks to which the server translates those of members.
+    /// The addresses in other networks to which the server translates member addresses.
     fn nat_targets_in_other_networks(&self, viewer: &ServerName) -> Vec<Ipv4Addr> {
         let Some(server) = self
             .servers
@@ -223,8 +227,9 @@ impl AddressTranslation {
         !self.nat_targets_in_other_networks(viewer).is_empty()
     }
 
-    /// A connection that was on its way somewhere else may have got the address of another interface: within the network it comes from the
-    /// private one, which is in the certificate.
+    /// The rules that give translated connections within the network the server's private address as their source,
+    /// since that is in its certificate. Before the translation, the kernel may have chosen the address of another
+    /// interface.
     fn same_network_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
         let Some((own, network)) = self
             .servers

@@ -89,7 +89,7 @@ fn all_problems_are_reported() {
     servers[1].peer_port = 2390;
     servers[3].private_address = "fd00::1".parse().unwrap();
     servers[3].public_address = Some("10.42.7.1".parse().unwrap());
-    let said = |pool: &str| {
+    let reports = |pool: &str| {
         let errors = AddressTranslation::new(
             &topology(servers.clone()),
             VirtualAddressPool::parse(pool).unwrap(),
@@ -99,7 +99,7 @@ fn all_problems_are_reported() {
         let errors: Vec<_> = errors.unwrap_err().iter().map(ToString::to_string).collect();
         errors.join("\n")
     };
-    insta::assert_snapshot!("problems", said("10.42.0.0/20"));
+    insta::assert_snapshot!("problems", reports("10.42.0.0/20"));
     let small = AddressTranslation::new(
         &topology(servers_with_overlapping_ips()),
         VirtualAddressPool::parse("100.64.77.0/30").unwrap(),
@@ -116,7 +116,7 @@ fn all_problems_are_reported() {
     }
 }
 
-/// Where a connection of `from`'s to this address and port 2380 arrives, by its rules alone.
+/// The address to which a chain of `rules` redirects etcd connections to the address `to`, if it does.
 fn dnat_target(rules: &str, chain: &str, to: &str) -> Option<String> {
     let mut here = false;
     for line in rules.lines().map(str::trim) {
@@ -135,8 +135,8 @@ fn dnat_target(rules: &str, chain: &str, to: &str) -> Option<String> {
 
 prop_compose! {
     fn any_servers()(places in prop::collection::vec((0u8..3, 1u8..6), 1..7)) -> Vec<Server> {
-        let mut seen = BTreeSet::new();
-        let places = places.into_iter().filter(|place| seen.insert(*place));
+        let mut observation = BTreeSet::new();
+        let places = places.into_iter().filter(|place| observation.insert(*place));
         let one = |(number, (network, host)): (usize, (u8, u8))| server(
             &format!("s{number}"),
             &format!("n{network}"),
@@ -148,7 +148,8 @@ prop_compose! {
 }
 
 proptest! {
-    /// Addresses are unique and stable. Every server reaches every member at the address that the member knows as its own.
+    /// Addresses are unique and stable. Every server reaches every member at the address that the member knows as its
+    /// own.
     #[test]
     fn each_server_is_reached_by_an_address_of_its_own(all in any_servers(), first in 1usize..7) {
         let some: Vec<Server> = all.iter().take(first).cloned().collect();

@@ -1,4 +1,4 @@
-//! The data directory of a member that another service runs, and the place of that data after the adoption.
+//! The data directory of a member that a foreign service runs, and where that data goes in the adoption.
 
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::{Layout, data_dir_outside_package};
@@ -12,13 +12,13 @@ pub(super) const OBSERVE_DATA_DIR_SCRIPT: Fragment = Fragment::commands(
 
 #[derive(Clone, Debug, Default)]
 pub struct ForeignDataDir {
-    /// The directory, links followed, if it has a member's data.
+    /// The data directory with symbolic links resolved, if it has a member's data.
     pub path: Option<String>,
-    /// Whether the data belongs to another user than the process that names it.
+    /// Whether the data belongs to a different user than the etcd process that names it.
     is_owned_by_other_user: bool,
-    /// Folders above it that another user can't pass through, and that are not the member's to open.
+    /// Parent directories that other users can't pass through, and whose permissions the provider must not change.
     inaccessible_parents: Vec<String>,
-    /// The directories to which it can be renamed. Those outside of the old installation come first.
+    /// The directories to which the data can be moved by a rename. Those outside the old installation come first.
     possible_destinations: Vec<String>,
 }
 
@@ -32,22 +32,24 @@ impl ForeignDataDir {
         }
     }
 
-    /// The data directory after the adoption: the one that the user wants, or else one outside of the old installation, or else any.
+    /// Chooses the data directory after the adoption: the one that the user wants, or else one outside the old
+    /// installation, or else any that works.
     ///
     /// # Errors
+    ///
     /// Why the data can't get there, and what to do.
-    pub fn choose_destination(&self, cluster: &ClusterName, wanted: Option<&str>) -> Result<String, String> {
+    pub fn choose_destination(&self, cluster: &ClusterName, desired: Option<&str>) -> Result<String, String> {
         let stays = self.present_dir_if_usable(cluster)?;
         let movable = || {
             self.possible_destinations
                 .iter()
                 .filter(|place| Layout::new(cluster, Some(place)).is_ok())
         };
-        if let Some(wanted) = wanted.map(|wanted| wanted.trim_end_matches('/')) {
-            return match stays.as_deref() == Ok(wanted) || movable().any(|place| place == wanted) {
-                true => Ok(wanted.to_owned()),
+        if let Some(desired) = desired.map(|desired| desired.trim_end_matches('/')) {
+            return match stays.as_deref() == Ok(desired) || movable().any(|place| place == desired) {
+                true => Ok(desired.to_owned()),
                 false => Err(format!(
-                    "the member's data is in {}, and can't be kept in `data_dir` {wanted}. That has to be the same directory, or an empty one on the \
+                    "the member's data is in {}, and can't be kept in `data_dir` {desired}. That has to be the same directory, or an empty one on the \
                      same mount whose parents only root can change and every user may enter. Leave `data_dir` out, to let the plan choose",
                     self.path.as_deref().unwrap_or_default()
                 )),
@@ -66,16 +68,19 @@ impl ForeignDataDir {
         })
     }
 
-    /// The data directory for an import, which shows the present one if a member of the provider's could have that.
+    /// The `data_dir` that an import records: the present directory if the provider's service can use it, and else a
+    /// chosen destination.
     ///
     /// # Errors
+    ///
     /// As [`Self::choose_destination`].
     pub fn data_dir_for_import(&self, cluster: &ClusterName) -> Result<String, String> {
         self.present_dir_if_usable(cluster)?
             .or_else(|_| self.choose_destination(cluster, None))
     }
 
-    /// The present directory, or why the member's service could not use it. The outer error says that there is no data to adopt.
+    /// The present data directory, or (inner error) why the provider's service could not use it. The outer error means
+    /// that there is no data to adopt.
     fn present_dir_if_usable(&self, cluster: &ClusterName) -> Result<Result<String, String>, String> {
         if self.is_owned_by_other_user {
             return Err("the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned());
@@ -108,8 +113,8 @@ mod tests {
         }
     }
 
-    fn choose_destination(data: &ForeignDataDir, wanted: Option<&str>) -> Result<String, String> {
-        data.choose_destination(&ClusterName::parse("main").unwrap(), wanted)
+    fn choose_destination(data: &ForeignDataDir, desired: Option<&str>) -> Result<String, String> {
+        data.choose_destination(&ClusterName::parse("main").unwrap(), desired)
     }
 
     #[test]
@@ -155,16 +160,16 @@ mod tests {
 
     #[test]
     fn data_without_a_destination_is_refused_with_a_reason() {
-        let said = |data: ForeignDataDir| choose_destination(&data, None).unwrap_err();
-        assert!(said(foreign_data_dir("/var/lib/etcd", &[])).contains("the system uses this directory"));
+        let reported = |data: ForeignDataDir| choose_destination(&data, None).unwrap_err();
+        assert!(reported(foreign_data_dir("/var/lib/etcd", &[])).contains("the system uses this directory"));
         let inaccessible_parents = vec!["/srv".to_owned()];
         assert!(
-            said(ForeignDataDir {
+            reported(ForeignDataDir {
                 inaccessible_parents,
                 ..foreign_data_dir("/srv/etcd", &[])
             })
             .contains("below /srv, which no other user")
         );
-        assert!(said(ForeignDataDir::default()).contains("no write-ahead log"));
+        assert!(reported(ForeignDataDir::default()).contains("no write-ahead log"));
     }
 }

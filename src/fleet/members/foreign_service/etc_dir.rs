@@ -1,4 +1,5 @@
-//! `/etc/etcd`, where the old installation may keep its files, and where the provider needs a folder of its own. PURE.
+//! `/etc/etcd`, where the old installation may keep its files, and where the provider needs a directory of its own.
+//! PURE.
 
 /// The owner and the mode of `/etc/etcd`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,7 +10,7 @@ pub struct EtcDirPermissions {
 }
 
 impl EtcDirPermissions {
-    /// Reads `stat -c '%u %g %a'`.
+    /// Parses the output of `stat -c '%u %g %a'`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split(' ');
         Some(Self {
@@ -19,9 +20,11 @@ impl EtcDirPermissions {
         })
     }
 
-    /// The commands after which only root can change the folder, and the member's user can pass through it. `None` if that is so already.
+    /// The commands after which only root can change `/etc/etcd`, and the member's user can pass through it. `None` if
+    /// that is already so.
     ///
-    /// The old service keeps its access. Files that only the closed folder has protected are closed themselves, before the folder opens.
+    /// The old service keeps its access. Files that only the directory's mode has protected get a stricter mode
+    /// themselves, before the directory is opened.
     #[must_use]
     pub fn commands_to_fix_permissions(&self, cluster: &str) -> Option<Vec<String>> {
         let (is_roots, is_open) = (self.owner_uid == 0 && self.mode & 0o022 == 0, self.mode & 0o001 != 0);

@@ -1,4 +1,4 @@
-//! One channel, and the local socket that its bytes come from and go to.
+//! Copies bytes between one SSH channel and its local socket.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::host::ssh::channel_socket::IoThreadEnd;
 
-/// Bytes are moved in pieces of this size: two of SSH's largest packets.
+/// The size of each copy buffer, which holds two of SSH's largest packets.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 pub(super) struct ChannelPump {
@@ -23,7 +23,7 @@ pub(super) struct ChannelPump {
     is_closing: bool,
 }
 
-/// From the local socket to the channel.
+/// The buffer for bytes from the local socket to the SSH channel.
 struct OutgoingBuffer {
     local_socket: Arc<IoThreadEnd>,
     buffer: Box<[u8]>,
@@ -31,11 +31,11 @@ struct OutgoingBuffer {
     pending_end: usize,
     reached_eof: bool,
     eof_was_sent: bool,
-    /// The other end of the local socket is gone altogether, not only done with writing.
+    /// Whether the caller has dropped its stream, and not only shut down its writing side.
     caller_dropped_stream: bool,
 }
 
-/// From the channel to a local socket.
+/// The buffer for bytes from the SSH channel to a local socket.
 struct IncomingBuffer {
     local_socket: Arc<IoThreadEnd>,
     buffer: Box<[u8]>,
@@ -44,16 +44,16 @@ struct IncomingBuffer {
     reached_eof: bool,
 }
 
-/// The result of one step of a lane.
+/// The result of one step of a [`ChannelPump`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PumpResult {
-    /// Something moved; it is worth another step.
+    /// Whether the step made progress, so that another step is worth trying.
     pub made_progress: bool,
-    /// The session's socket has no room.
+    /// Whether the session's socket can't accept another packet.
     pub send_buffer_is_full: bool,
-    /// The lane is done with.
+    /// Whether the channel is closed, so that its pump can be removed.
     pub channel_is_closed: bool,
-    /// How many bytes of the channel were taken in.
+    /// How many bytes were read from the channel for the caller.
     pub delivered_bytes: usize,
 }
 
@@ -63,12 +63,12 @@ pub(super) struct FatalSessionError(pub String);
 /// libssh2's errors that concern the session and not the channel (`libssh2.h`).
 const FATAL_ERROR_CODES: [i32; 9] = [-1, -4, -7, -9, -12, -13, -14, -30, -43];
 
-/// Whether the same call is to be made again later.
+/// Whether the I/O call would block or was interrupted, and must be repeated later.
 fn is_retryable_io_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
-/// Whether libssh2 wants the same call again later.
+/// Whether the libssh2 call would block, and must be repeated later.
 pub(super) fn would_block(error: &ssh2::Error) -> bool {
     error.code() == ssh2::ErrorCode::Session(-37)
 }
@@ -118,7 +118,8 @@ impl ChannelPump {
         }
     }
 
-    /// Moves what can be moved now, a bounded amount. `room` says whether the session's socket has room for a whole packet.
+    /// Copies a bounded number of bytes in both directions, without blocking. `room` returns whether the session's
+    /// socket has space for a whole packet.
     pub(super) fn step(
         &mut self,
         session: &ssh2::Session,
@@ -221,7 +222,8 @@ impl ChannelPump {
         Ok(())
     }
 
-    /// Ends the connection when the error is of the session, and otherwise only this lane.
+    /// Handles a failed read or write: ends the connection if the whole session has failed, and otherwise closes only
+    /// this channel.
     fn handle_io_error(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
         // As an I/O error it has lost its code, but the session remembers.
         if let Some(error) = ssh2::Error::last_session_error(session).filter(is_fatal) {
@@ -245,12 +247,13 @@ impl ChannelPump {
         Ok(())
     }
 
-    /// Whether the peer has yet to say that the command runs.
+    /// Whether the server has not yet confirmed that the command started.
     pub(super) fn is_starting(&self) -> bool {
         self.starting_command.is_some()
     }
 
-    /// Whether bytes from the peer would be taken: if no lane does, the session's socket isn't worth waking up for.
+    /// Whether this channel can make progress with bytes from the server. If no channel can, the session's socket is
+    /// not polled for reading.
     pub(super) fn wants_incoming_data(&self) -> bool {
         self.is_closing
             || self.starting_command.is_some()
@@ -259,7 +262,7 @@ impl ChannelPump {
             || self.outgoing.pending_start < self.outgoing.pending_end
     }
 
-    /// The local sockets that are worth waking up for.
+    /// Adds the local sockets on which this channel is waiting to `polled`.
     pub(super) fn add_poll_fds<'a>(&'a self, polled: &mut Vec<PollFd<'a>>) {
         if self.is_closing {
             return;
@@ -305,7 +308,8 @@ impl OutgoingBuffer {
         self.caller_dropped_stream = self.local_socket.caller_dropped_stream();
     }
 
-    /// Ends the local socket. Discards the caller's unread bytes first. Otherwise closing would make the caller's read fail before it has all data.
+    /// Shuts down the local socket, and discards the caller's unread bytes. Otherwise closing would make the caller's
+    /// read fail before it has all data.
     fn shut_down_socket(&mut self) {
         // It may be gone already.
         let _ = self.local_socket.socket.shutdown(Shutdown::Both);
@@ -332,7 +336,7 @@ impl IncomingBuffer {
         self.reached_eof && self.pending_start == self.pending_end
     }
 
-    /// Moves up to a few pieces.
+    /// Copies up to eight buffers of data from the channel to the local socket, without blocking.
     fn copy_to_socket(&mut self, channel: &mut ssh2::Stream, progress: &mut PumpResult) -> io::Result<()> {
         for _ in 0..8 {
             if self.pending_start == self.pending_end {

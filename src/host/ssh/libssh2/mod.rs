@@ -1,4 +1,4 @@
-//! The transport of libssh2. No code outside this folder uses the crate `ssh2`.
+//! The SSH transport implemented with libssh2. No code outside this directory uses the crate `ssh2`.
 
 mod channel_pump;
 mod reason;
@@ -20,13 +20,14 @@ use crate::input;
 use reason::KeyLoginFailure;
 use session_loop::SessionLoop;
 
-/// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
+/// The libssh2 error code for a credential that the server refused (`libssh2.h`). The session is still usable.
 const AUTHENTICATION_FAILED: i32 = -18;
 const PUBLIC_KEY_UNVERIFIED: i32 = -19;
-/// libssh2's error for a handshake in which both sides found no method in common, or never came to compare them.
+/// The libssh2 error code for a handshake that found no common algorithm, or ended before the algorithms were compared.
 const KEY_EXCHANGE_FAILURE: i32 = -5;
 
-/// The order of host keys depends on the server, so they are not in here.
+/// The accepted algorithms of each kind, for libssh2. Host key algorithms are not included, since their order depends
+/// on the server.
 const ALGORITHM_PREFERENCES: [(MethodType, &[&str]); 5] = [
     (MethodType::Kex, KEY_EXCHANGES),
     (MethodType::CryptCs, CIPHERS),
@@ -54,7 +55,7 @@ impl Transport for Libssh2 {
         self.0.host_key().map(|(blob, _)| blob)
     }
 
-    fn try_credential(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<AuthOutcome> {
+    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[Identity]) -> Vec<AuthOutcome> {
         match credential {
             Credential::Agent {
                 socket,
@@ -65,7 +66,7 @@ impl Transport for Libssh2 {
                 user,
                 socket.as_deref(),
                 (preferred_keys, allowed_keys.as_deref()),
-                judged,
+                refused_keys,
             ),
             Credential::PrivateKey {
                 key,
@@ -120,7 +121,7 @@ fn classify_auth_result(method: &str, result: Result<(), ssh2::Error>) -> AuthOu
     }
 }
 
-/// The certificates first, as OpenSSH does it, and then the key alone.
+/// Tries to authenticate with each of the key's certificates and then with the plain key, as OpenSSH does.
 fn try_certificates_and_key(
     session: &Session,
     user: &str,
@@ -183,13 +184,14 @@ fn try_private_key(
     }
 }
 
-/// The agent's keys, one after the other, beginning with `first`; of those only the ones in `only`, where that is given.
+/// Tries to authenticate with the agent's keys in turn, beginning with those in `first`. If `only` is given, no other
+/// keys are tried.
 fn try_agent_keys(
     session: &Session,
     user: &str,
     socket: Option<&std::path::Path>,
     (first, only): (&[Identity], Option<&[Identity]>),
-    judged: &[Identity],
+    refused_keys: &[Identity],
 ) -> Vec<AuthOutcome> {
     let identities = || {
         let mut agent = session.agent()?;
@@ -228,9 +230,9 @@ fn try_agent_keys(
     }
     let place = |blob: &[u8]| first.iter().position(|one| one.matches_key_or_certificate(blob));
     offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
-    offered.retain(|identity| !judged.iter().any(|one| one.matches_blob(identity.blob())));
+    offered.retain(|identity| !refused_keys.iter().any(|one| one.matches_blob(identity.blob())));
     let is_at_hand =
-        |one: &&Identity| judged.contains(one) || identities.iter().any(|other| one.matches_blob(other.blob()));
+        |one: &&Identity| refused_keys.contains(one) || identities.iter().any(|other| one.matches_blob(other.blob()));
     let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
     let mut attempts: Vec<AuthOutcome> = apart
         .map(|_| {
@@ -262,7 +264,7 @@ fn try_agent_keys(
     attempts
 }
 
-/// `password` first, and only when that was refused `keyboard-interactive`.
+/// Tries the `password` method, and then `keyboard-interactive` if the server refused it.
 fn try_password(session: &Session, user: &str, password: &Secret) -> Vec<AuthOutcome> {
     let first = classify_auth_result("password", session.userauth_password(user, password.expose()));
     if matches!(first, AuthOutcome::Refused(_)) {
@@ -272,7 +274,7 @@ fn try_password(session: &Session, user: &str, password: &Secret) -> Vec<AuthOut
     }
 }
 
-/// `keyboard-interactive`, the password as the answer to every hidden question.
+/// Tries the `keyboard-interactive` method, responding to every hidden prompt with the password.
 fn try_keyboard_interactive(session: &Session, user: &str, password: &Secret) -> AuthOutcome {
     struct PasswordResponder<'a>(&'a Secret);
     impl KeyboardInteractivePrompt for PasswordResponder<'_> {

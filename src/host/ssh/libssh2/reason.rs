@@ -1,12 +1,13 @@
-//! Reads the messages of libssh2, which has one code for several ends of a login with a key (`userauth.c`).
+//! Classifies libssh2's error messages, since it has one code for several failures of a public key login
+//! (`userauth.c`).
 
-/// What became of a key that did not let the user in.
+/// How a login with a public key failed.
 pub(super) enum KeyLoginFailure {
-    /// The server got its signature.
+    /// The server received the key's signature, but did not complete the login.
     SignatureSent,
     /// The agent or the key file gave no signature.
     SigningFailed,
-    /// The server did not answer.
+    /// The server did not respond to the offered key.
     NoResponse,
 }
 

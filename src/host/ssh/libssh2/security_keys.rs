@@ -1,7 +1,8 @@
 //! FIDO keys of an agent.
 //!
-//! Their signatures end in flags and a counter (OpenSSH's `PROTOCOL.u2f`). libssh2 drops both (`agent_sign` in `agent.c`), and the server refuses.
-//! So a relay between libssh2 and the agent wraps them into the one string that libssh2 passes on.
+//! Their signatures end in flags and a counter (OpenSSH's `PROTOCOL.u2f`). libssh2 drops both (`agent_sign` in
+//! `agent.c`), and the server refuses. So a relay between libssh2 and the agent wraps them into the one string that
+//! libssh2 passes on.
 
 use std::io::{self, Read, Write as _};
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::host::platform::{Socket, intercept_agent};
 const SIGN_RESPONSE: u8 = 14;
 /// OpenSSH's limit for a message of an agent, in bytes.
 const MAX_AGENT_MESSAGE_BYTES: u64 = 256 * 1024;
-/// `LIBSSH2_ERROR_AGENT_PROTOCOL`.
+/// The libssh2 error code `LIBSSH2_ERROR_AGENT_PROTOCOL`.
 const AGENT_PROTOCOL_ERROR: i32 = -42;
 
 pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: &PublicKey) -> Result<(), ssh2::Error> {

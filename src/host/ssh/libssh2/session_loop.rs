@@ -1,8 +1,8 @@
-//! The thread that owns a session and carries the bytes of all its channels.
+//! The I/O thread that owns an SSH session and moves the bytes of all its channels.
 //!
-//! Two rules of libssh2 shape it. A write that got half a packet out must be repeated before anything else is written: so nothing is
-//! written unless the socket has room for a whole packet ([`SessionSocket`]). And the session's incoming
-//! packets are only taken in by an operation on a channel: so a spare channel is kept while there is no other.
+//! Two rules of libssh2 shape it. A write that sent half a packet must be repeated before anything else is written, so
+//! nothing is written unless the socket has space for a whole packet ([`SessionSocket`]). And libssh2 reads incoming
+//! packets only during an operation on a channel, so a spare channel is kept while there is no other.
 
 use std::collections::VecDeque;
 use std::io::Read as _;
@@ -30,7 +30,8 @@ pub(super) struct SessionLoop {
     next_keep_alive: Instant,
 }
 
-/// A session channel that was opened ahead: it saves the first command a round trip, and takes packets in while there is no other channel.
+/// A session channel that is opened in advance. It saves the first command a round trip, and lets libssh2 read packets
+/// while there is no other channel.
 enum SpareChannel {
     None,
     Opening,
@@ -79,7 +80,7 @@ impl SessionLoop {
         }
     }
 
-    /// Runs until the last handle of the link is dropped, or the connection ends. All local sockets are closed then.
+    /// Serves the session until its last handle is dropped or the connection ends. All local sockets are closed then.
     pub(super) fn run(mut self) {
         let reason = match self.loop_until_closed() {
             Ok(()) => "closed".to_owned(),
@@ -104,7 +105,7 @@ impl SessionLoop {
                     continue;
                 }
                 Err(TryRecvError::Empty) => {}
-                // Lanes that are still in use (a bastion's tunnel) keep the connection.
+                // Channels that are still in use (a bastion's tunnel) keep the connection open.
                 Err(TryRecvError::Disconnected) if self.pumps.is_empty() && self.pending_requests.is_empty() => {
                     return Ok(());
                 }
@@ -124,10 +125,10 @@ impl SessionLoop {
     fn pump_all_channels(&mut self) -> Result<PassResult, FatalSessionError> {
         let mut round = PassResult::default();
         self.open_pending_channels(&mut round)?;
-        let (session, wire) = (&self.session, &self.session_socket);
+        let (session, session_socket) = (&self.session, &self.session_socket);
         let mut finished = Vec::new();
         for (index, lane) in self.pumps.iter_mut().enumerate() {
-            let progress = lane.step(session, &mut || wire.can_send_whole_packet())?;
+            let progress = lane.step(session, &mut || session_socket.can_send_whole_packet())?;
             self.status.record_delivered(progress.delivered_bytes);
             round.made_progress |= progress.made_progress;
             round.send_buffer_is_full |= progress.send_buffer_is_full;
@@ -156,7 +157,8 @@ impl SessionLoop {
         Ok(round)
     }
 
-    /// libssh2 opens one channel at a time: the one that is being opened must be seen through before the next.
+    /// Opens the spare channel and the requested channels, in order. libssh2 opens one channel at a time, so each must
+    /// complete before the next begins.
     fn open_pending_channels(&mut self, round: &mut PassResult) -> Result<(), FatalSessionError> {
         if matches!(self.spare_channel, SpareChannel::Opening) {
             match self.session.channel_session() {
@@ -171,7 +173,8 @@ impl SessionLoop {
             round.made_progress = true;
         }
         while let Some(command) = self.pending_requests.front() {
-            // The same holds for commands: libssh2 loses a channel's answer if it reads another channel's first.
+            // Commands also start one at a time: libssh2 loses a channel's response if it reads another channel's
+            // first.
             if matches!(command.destination, ChannelDestination::Command(_))
                 && self.pumps.iter().any(ChannelPump::is_starting)
             {
@@ -237,11 +240,11 @@ impl SessionLoop {
             return Ok(());
         }
         let now = Instant::now();
-        let patience = self.keep_alive_interval.saturating_mul(3);
-        if now.duration_since(self.last_received_at) > patience {
+        let time_limit = self.keep_alive_interval.saturating_mul(3);
+        if now.duration_since(self.last_received_at) > time_limit {
             return Err(FatalSessionError(format!(
                 "the server sent nothing for {} s, not even answers to keep-alives",
-                patience.as_secs()
+                time_limit.as_secs()
             )));
         }
         if now >= self.next_keep_alive && self.session_socket.can_send_whole_packet() {
@@ -254,7 +257,7 @@ impl SessionLoop {
         Ok(())
     }
 
-    /// Waits for the peer, a local socket, a command or the next keep-alive.
+    /// Waits for the server, a local socket, a channel request or the next keep-alive.
     fn wait_for_events(&mut self, outbound_full: bool) -> Result<(), FatalSessionError> {
         let opening = !self.pending_requests.is_empty() || matches!(self.spare_channel, SpareChannel::Opening);
         let idle = self.pumps.is_empty();
@@ -277,7 +280,7 @@ impl SessionLoop {
         } else {
             self.next_keep_alive.saturating_duration_since(Instant::now())
         };
-        // Never less than a moment: a keep-alive that finds no room must not spin.
+        // Wait at least a moment, so that a keep-alive that finds the socket full does not spin.
         let until = until.max(Duration::from_millis(10));
         let timeout = Timespec::try_from(until).ok();
         match rustix::event::poll(&mut polled, timeout.as_ref()) {
@@ -305,7 +308,7 @@ impl SessionLoop {
     }
 }
 
-/// A duration in whole seconds, none of it lost; an hour at most, so that no time is out of reach.
+/// Rounds a duration up to whole seconds, and limits it to one hour so that deadlines can't overflow.
 fn round_up_to_seconds(time: Duration) -> Duration {
     let more = u64::from(time.subsec_nanos() > 0);
     Duration::from_secs(time.as_secs().saturating_add(more).min(3600))

@@ -17,7 +17,7 @@ use super::{
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 
-/// These have to come back as text.
+/// Values that the provider has to return as text.
 const TEXT_VALUES: [&str; 7] = [
     r#"{"ca":"l1\nl2"}"#,
     "a\r\nb\r\n",
@@ -27,7 +27,7 @@ const TEXT_VALUES: [&str; 7] = [
     "\u{feff}bom",
     "",
 ];
-/// These must not.
+/// Values that the provider must not return as text, but only in base64.
 const BASE64_ONLY_VALUES: [&[u8]; 5] = [
     b"\xff\xfe",
     b"e\xcc\x81",
@@ -60,14 +60,14 @@ fn random_bytes(runner: &mut TestRunner) -> Vec<u8> {
         .unwrap_or_default()
 }
 
-/// The text that a configuration has for these bytes, if it can have one.
+/// These bytes as a string of a configuration. `None` unless they are UTF-8 in normalization form C.
 fn as_hcl_string(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes)
         .ok()
         .filter(|text| unicode_normalization::is_nfc(text))
 }
 
-/// An application writes these keys.
+/// Writes keys directly to etcd, as an application would.
 fn put_all(lab: &etcd_lab::Lab, keys: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Result<()> {
     let quoted = |bytes: Vec<u8>| {
         bytes
@@ -92,7 +92,8 @@ fn keys_in_etcd(lab: &etcd_lab::Lab) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         .collect()
 }
 
-/// Checks one value that was read, of which the configuration knew nothing.
+/// Checks that a value that was read, as `text` or else as `base64`, is exactly `bytes`. The configuration did not
+/// contain the value.
 fn assert_value_is_exact(text: &Value, base64: &Value, bytes: &[u8]) -> Result<()> {
     let read = text
         .as_str()
@@ -113,7 +114,7 @@ fn assert_value_is_exact(text: &Value, base64: &Value, bytes: &[u8]) -> Result<(
     Ok(())
 }
 
-fn assert_state_has_keys(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<()> {
+fn assert_state_has_keys(terraform: &Terraform<'_>, desired: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<()> {
     let state = terraform.state()?;
     let resources = state["values"]["root_module"]["resources"]
         .as_array()
@@ -123,10 +124,10 @@ fn assert_state_has_keys(terraform: &Terraform<'_>, wanted: &BTreeMap<Vec<u8>, V
         .filter(|one| one["type"] == "etcd_key")
         .map(|one| &one["values"])
         .collect();
-    ensure!(keys.len() == wanted.len());
+    ensure!(keys.len() == desired.len());
     for key in keys {
         let name = key["key"].as_str().unwrap_or_default();
-        let bytes = wanted
+        let bytes = desired
             .get(name.as_bytes())
             .with_context(|| format!("the name {name:?} was altered"))?;
         assert_value_is_exact(&key["value"], &key["value_base64"], bytes)?;
@@ -287,11 +288,11 @@ fn users_and_roles_keep_their_names() -> Result<()> {
          role=$(printf 'x\\n\\033[2K'); etcdctl-main role add \"$role\"; etcdctl-main user grant-role '{name}' \"$role\""
     );
     run_on(&lab, "a1", &format!("({foreign}) >/dev/null"))?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_warning("text-withheld", &[])?
         .expect_warning("access-permission-not-text", &[])?;
-    ensure!(!said.output.stdout.contains('\u{1b}'));
+    ensure!(!output.output.stdout.contains('\u{1b}'));
     terraform.assert_empty_plan()?;
     ensure!(run_etcdctl(&lab, "a1", &format!("role get '{name}'"))? == before);
     Ok(())

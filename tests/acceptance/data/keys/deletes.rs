@@ -1,4 +1,4 @@
-//! Without a quorum, a delete is forgotten only if the cluster goes too.
+//! Without a quorum, a key or user that can't be deleted leaves the state only if the cluster is destroyed too.
 
 use anyhow::{Result, ensure};
 use etcd_lab::Lab;

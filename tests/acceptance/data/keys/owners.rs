@@ -1,4 +1,4 @@
-//! Whose key it is: after a restore, and if two resources have it.
+//! The ownership of keys: after a restore, and if two resources manage the same key.
 
 use anyhow::{Result, ensure};
 
@@ -51,12 +51,12 @@ fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
         + &keys_and_role_hcl(2);
     terraform.write_file("main.tf", &restored)?;
     terraform.checker.forget_history();
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_warning("access-key-differs", &["/app/applications"])?;
     ensure!(
-        !said.flat_text().contains("hush") && !said.warning_codes.contains("access-key-taken"),
-        "{said}"
+        !output.flat_text().contains("hush") && !output.warning_codes.contains("access-key-taken"),
+        "{output}"
     );
     terraform.assert_empty_plan()?;
     ensure!(stored_value(&lab, "plain")? == b"plain-2" && stored_value(&lab, "secret")? == b"hush-2");
@@ -67,10 +67,10 @@ fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
         &(restored + &key_hcl("foreign", "value_wo = \"new\"\nvalue_wo_version = 1")),
     )?;
     let remove = "sudo etcdctl-main del /app/foreign";
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_refusal("access-key-exists", &[remove])?;
-    ensure!(!said.flat_text().contains("import"), "{said}");
+    ensure!(!output.flat_text().contains("import"), "{output}");
     run_on(&lab, "a1", remove)?;
     terraform.apply()?;
     ensure!(stored_value(&lab, "foreign")? == b"new");
@@ -112,12 +112,12 @@ fn a_key_has_one_owner() -> Result<()> {
     let note = "terraform-provider-etcd/main/objects/key//app/motd";
     run_etcdctl(&lab, "a1", &format!("put {note} another"))?;
     let before = key_records(&lab, "/app/")?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("apply", &[])?
         .expect_warning("access-key-taken", &["terraform state rm"])?;
     ensure!(
-        !said.flat_text().contains("~ revision") && key_records(&lab, "/app/")? == before,
-        "{said}"
+        !output.flat_text().contains("~ revision") && key_records(&lab, "/app/")? == before,
+        "{output}"
     );
     terraform.assert_empty_plan()?;
     terraform.run(&["state", "rm", "etcd_key.motd"])?.ok()?;
@@ -191,7 +191,7 @@ fn an_owner_that_outlives_a_restore_keeps_its_objects() -> Result<()> {
         .expect_success()?;
     terraform.assert_empty_plan()?;
 
-    // A second state has the cluster, and none of the things.
+    // A second state has the cluster, and none of the objects in it.
     let first = std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
     terraform
         .run(&[

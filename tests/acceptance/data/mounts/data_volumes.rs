@@ -1,4 +1,5 @@
-//! A member's data outlives its machine: disks that are not mounted, volumes on new machines, and files that a power cut has emptied.
+//! A member's data outlives its machine: disks that are not mounted, volumes on new machines, and files that a power
+//! cut has emptied.
 
 use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -19,7 +20,7 @@ const MOUNT_POINT: &str = "/srv/disk";
 const DATA_DIR: &str = "/srv/disk/etcd";
 const CONFIG_DIR: &str = "/etc/etcd/main";
 
-/// Gives the host a line in fstab for a disk at `point`, which is not mounted yet. The disk is the folder `/volume`.
+/// Gives the host a line in fstab for a disk at `point`, which is not mounted yet. The disk is the directory `/volume`.
 pub(crate) fn add_disk(lab: &Lab, host: &str, point: &str) -> Result<()> {
     let line = format!("/volume {point} none bind,nofail 0 0");
     run_on(
@@ -30,13 +31,14 @@ pub(crate) fn add_disk(lab: &Lab, host: &str, point: &str) -> Result<()> {
     .map(drop)
 }
 
-/// A copy of the host's disk. Its files get another owner unless they are root's, as the accounts of another system have other IDs.
+/// Returns a copy of the host's disk as a base64-encoded archive. Files that are not root's get another owner, since
+/// the accounts of another system have other IDs.
 pub(crate) fn copy_of_disk(lab: &Lab, host: &str) -> Result<String> {
     let copy = "cp -a /volume /copy && find /copy ! -user 0 -exec chown 4242:4242 {} + && tar -C /copy -czf - . | base64 && rm -r /copy";
     run_on(lab, host, copy)
 }
 
-/// Mounts such a copy at `point`.
+/// Unpacks `disk`, an archive from [`copy_of_disk`], on the host and mounts it at `point`.
 pub(crate) fn attach_disk_copy(lab: &Lab, host: &str, point: &str, disk: &str) -> Result<()> {
     add_disk(lab, host, point)?;
     lab.write_file(host, "/root/disk", disk.as_bytes())?;
@@ -58,7 +60,7 @@ fn reinstall_with_disk(lab: &Lab, host: &str, disk: &str) -> Result<()> {
     attach_disk_copy(lab, host, MOUNT_POINT, disk)
 }
 
-/// Three members with their data on disks, and a key.
+/// Bootstraps a cluster whose members have their data on separate disks, and writes a test key.
 fn bootstrap_on_disks<'a>(lab: &'a Lab, hosts: &[&str]) -> Result<(Terraform<'a>, Configuration)> {
     for host in hosts {
         add_disk(lab, host, MOUNT_POINT)?;
@@ -78,7 +80,7 @@ fn member_ids(lab: &Lab, host: &str) -> Result<Vec<u64>> {
     Ok(member_list(lab, host)?.iter().map(|one| one.id).collect())
 }
 
-/// Wants one cluster with the key, and an empty plan.
+/// Checks that the hosts form one cluster that has the test key, and that a plan is empty.
 fn assert_cluster_intact(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
     eventually("one cluster", || assert_one_cluster(lab, hosts).map(|_| true))?;
     for host in hosts {
@@ -171,8 +173,8 @@ fn new_machines_continue_with_the_old_volumes() -> Result<()> {
     ensure!(!applied.warning_codes.contains("member-data-unconfirmed"), "{applied}");
     ensure!(member_ids(&lab, "a1")? == before, "it is another member");
 
-    let answer: serde_json::Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "get key -w json")?)?;
-    let revision = format!("at revision {}.", answer["header"]["revision"]);
+    let response: serde_json::Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "get key -w json")?)?;
+    let revision = format!("at revision {}.", response["header"]["revision"]);
     let disks: Vec<String> = THREE_HOSTS
         .iter()
         .map(|host| stop_and_copy_disk(&lab, host))

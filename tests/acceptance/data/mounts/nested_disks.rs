@@ -1,4 +1,4 @@
-//! A disk inside a member's data, a missing disk for its snapshots, and a disk that hangs.
+//! A disk mounted inside a member's data directory, a missing disk for its snapshots, and a disk that hangs.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -21,7 +21,7 @@ fn move_wal_to_own_disk(lab: &Lab, host: &str) -> Result<()> {
     run_on(lab, host, &script).map(drop)
 }
 
-/// Runs the command of a refusal as it says.
+/// Stops the member on `host`, runs the command that `refusal` advises, and starts the member again.
 fn run_advised_command(lab: &Lab, host: &str, refusal: &str) -> Result<()> {
     let command = refusal.find("cp -a").zip(refusal.find(" Remove the mount"));
     let command = command
@@ -125,7 +125,7 @@ fn nothing_is_created_below_the_missing_disk_of_the_snapshots() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
-/// Blocks all writes to the member's own disk on c1, until it is dropped.
+/// Blocks all writes to the member's data disk on c1 until this guard is dropped.
 struct FrozenDisk<'a>(&'a Lab);
 
 impl<'a> FrozenDisk<'a> {

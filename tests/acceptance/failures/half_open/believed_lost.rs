@@ -1,5 +1,5 @@
-//! A peer that etcd counts as lost, though it is connected with it: a message that found no stream went over a connection of its own, and that one fails
-//! when the streams are back. It stays so for as long as the streams live.
+//! etcd counts a peer as lost although it is connected to it. A message that found no stream went over a separate
+//! connection, which fails after the streams are back. The wrong count lasts as long as the streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,16 +22,16 @@ data "etcd_cluster_status" "main" {
 output "status" { value = data.etcd_cluster_status.main }
 "#;
 
-/// How often the state is brought about from the start.
+/// How often the test tries, from the start, to make a1 count b1 as lost.
 const MAX_SETUP_ATTEMPTS: usize = 5;
-/// The rules that bring it about, on a1 and b1.
+/// The nftables table on a1 and b1 with the rules that make a1 count b1 as lost.
 const NFT_TABLE: &str = "inet believed";
 
 /// A member's metrics about one peer.
 struct PeerMetrics {
-    /// Whether it takes it to be connected.
+    /// Whether the member counts the peer as connected.
     connected: bool,
-    /// How many messages to it have failed.
+    /// How many messages to the peer have failed.
     send_failures: u64,
 }
 
@@ -40,18 +40,18 @@ type LocalPorts = BTreeSet<String>;
 
 /// A connection that is dialled to a peer.
 struct PeerConnection {
-    /// In how many segments something was sent on it.
+    /// The number of TCP segments with data that were sent on the connection.
     segments_sent: u64,
-    /// Whether it is seen to be a stream: the far end speaks on it, and the near one doesn't.
+    /// Whether the connection behaves like a raft stream: the far end sends on it, and the near end does not.
     is_stream: bool,
 }
 
-/// Waits for a step. If it does not come, all is tried again from the start.
-fn wait_for_step(what: &str, question: impl FnMut() -> Result<bool>) -> Result<()> {
-    wait_until(what, Duration::from_secs(120), question)
+/// Waits up to two minutes for one step of the setup. After an error, the caller starts the setup again.
+fn wait_for_step(what: &str, condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    wait_until(what, Duration::from_secs(120), condition)
 }
 
-/// a1, which leads, and b1, which it is to believe lost.
+/// The leader a1, and the peer b1 that it is to count as lost.
 pub(crate) struct LeaderAndPeer<'a> {
     pub lab: &'a Lab,
     /// The address at which b1 dials a1.
@@ -60,7 +60,7 @@ pub(crate) struct LeaderAndPeer<'a> {
     pub b1_address: &'a str,
     /// Runs `etcdctl` on a host.
     pub etcdctl: fn(&Lab, &str, &str) -> Result<String>,
-    /// The command that asks a1's member for its metrics.
+    /// The command that fetches the metrics of a1's member.
     pub metrics_command: &'a str,
     /// The script that closes stale connections.
     pub close_stale_script: &'a str,
@@ -78,10 +78,10 @@ impl<'a> LeaderAndPeer<'a> {
         }
     }
 
-    /// The ID of the host's member, and that of the one which it takes for the leader.
+    /// The ID of the host's member, and the ID of the leader that it follows.
     fn own_and_leader_id(&self, host: &str) -> Result<(u64, u64)> {
-        let said: Value = serde_json::from_str(&(self.etcdctl)(self.lab, host, "endpoint status -w json")?)?;
-        let status = &said[0]["Status"];
+        let output: Value = serde_json::from_str(&(self.etcdctl)(self.lab, host, "endpoint status -w json")?)?;
+        let status = &output[0]["Status"];
         let own = status["header"]["member_id"].as_u64().context("no ID")?;
         Ok((own, status["leader"].as_u64().unwrap_or_default()))
     }
@@ -89,11 +89,11 @@ impl<'a> LeaderAndPeer<'a> {
     /// The metrics of a1's member about b1's.
     fn metrics_about_b1(&self) -> Result<PeerMetrics> {
         let (b1, _) = self.own_and_leader_id("b1")?;
-        let said = self.lab.exec("a1", self.metrics_command)?.ok()?;
+        let output = self.lab.exec("a1", self.metrics_command)?.ok()?;
         let about_b1 = format!("\"{b1:x}\"}} ");
         // A line that is not there yet is 0.
         let number = |name: &str| {
-            let line = said
+            let line = output
                 .lines()
                 .find(|line| line.starts_with(name) && line.contains(&about_b1));
             let number = line.and_then(|line| line.split(' ').next_back());
@@ -107,14 +107,15 @@ impl<'a> LeaderAndPeer<'a> {
         })
     }
 
-    /// Whether a1's etcd says that it is connected with b1.
+    /// Whether a1's etcd reports that it is connected to b1.
     pub(crate) fn counts_b1_as_connected(&self) -> Result<bool> {
         Ok(self.metrics_about_b1()?.connected)
     }
 
     /// The host's connections to the peer port at the address, by the local port.
     fn connections_to(&self, host: &str, address: &str) -> Result<BTreeMap<String, PeerConnection>> {
-        // A peer says something on a stream every 1.7 s, and the near end says nothing. A request is answered at once, and etcd sends one every 4 s.
+        // A peer sends on a stream every 1.7 s, and the near end sends nothing. A request gets its response at once,
+        // and etcd sends one every 4 s.
         let list = format!(
             r#"ss -Htni state established state syn-sent 'dst {address} and dport = :2380' | awk '
               function number(before) {{ return match($0, before "[0-9]+") ? substr($0, RSTART + length(before), RLENGTH - length(before)) + 0 : 0 }}
@@ -136,7 +137,8 @@ impl<'a> LeaderAndPeer<'a> {
         parsed.collect()
     }
 
-    /// The local ports of the two streams that the host has dialled to the address. They show what they are when they are some seconds old.
+    /// The local ports of the two streams that the host has dialed to the address. Waits until they are some seconds
+    /// old, since only then can they be recognized.
     fn stream_ports(&self, host: &str, address: &str) -> Result<LocalPorts> {
         let mut found = LocalPorts::new();
         wait_for_step(&format!("{host} hears {address} on two streams"), || {
@@ -158,7 +160,7 @@ impl<'a> LeaderAndPeer<'a> {
         self.lab.exec(host, &load)?.ok().map(drop)
     }
 
-    /// Refuses what the host dials to the peer port at the address. (Before addresses are translated.)
+    /// Rejects the host's connections to the peer port at the address. The rule applies before address translation.
     fn reject_connections_to(&self, host: &str, address: &str) -> Result<()> {
         let rules = format!(
             "table {NFT_TABLE} {{\n chain out {{\n  type filter hook output priority -150\n  \
@@ -167,8 +169,8 @@ impl<'a> LeaderAndPeer<'a> {
         self.load_nft_rules(host, &rules)
     }
 
-    /// Has a1 lead, and believe that it has lost b1. No step depends on which of two things comes first. If a stream ends or another member is
-    /// elected in the meantime, as on a machine that is far too busy, all is tried again from the start.
+    /// Makes a1 the leader, and makes it count b1 as lost. No step depends on a race. If a stream ends or another
+    /// member is elected in the meantime, as on an overloaded machine, the setup starts again.
     pub(crate) fn make_a1_count_b1_as_lost(&self) -> Result<()> {
         let mut tried = 1;
         loop {
@@ -186,7 +188,8 @@ impl<'a> LeaderAndPeer<'a> {
         }
     }
 
-    /// Leaves rules on a1 and b1. Returns the streams that each of them has dialled to the other.
+    /// One attempt to make a1 count b1 as lost. Leaves nftables rules on both hosts, and returns the streams that each
+    /// has dialed to the other.
     fn try_to_lose_b1(&self) -> Result<[LocalPorts; 2]> {
         wait_for_step("a1 leads", || {
             let (own, leader) = self.own_and_leader_id("a1")?;
@@ -200,7 +203,7 @@ impl<'a> LeaderAndPeer<'a> {
         })?;
         let from_a1 = self.stream_ports("a1", self.b1_address)?;
 
-        // b1's streams end, and it dials none: a1 has no stream for what it says to b1.
+        // b1's streams end, and it dials none: a1 has no stream for its messages to b1.
         self.reject_connections_to("b1", self.a1_address)?;
         let close = format!(
             "ss -K -Htn state established 'dst {} and dport = :2380'",
@@ -221,9 +224,9 @@ impl<'a> LeaderAndPeer<'a> {
             Ok(after.iter().any(more))
         })?;
 
-        // a1 hears of b1 on its own streams only, so that what it sends without streams fails: when a time-out is over, or when it is closed. More of
-        // it comes than fails. So something is on its way whenever b1's streams are back. (After addresses were translated. a1 itself refuses, at
-        // lo.)
+        // a1 hears of b1 on its own streams only, so that what it sends without streams fails: when a time-out is over,
+        // or when it is closed. More of it comes than fails. So something is on its way whenever b1's streams are back.
+        // (After addresses were translated. a1 itself refuses, at lo.)
         let failures = self.metrics_about_b1()?.send_failures;
         let keep = from_a1.iter().cloned().collect::<Vec<_>>().join(", ");
         let lose = format!(
@@ -238,7 +241,8 @@ impl<'a> LeaderAndPeer<'a> {
         self.load_nft_rules("b1", &format!("delete table {NFT_TABLE}"))?;
         let from_b1 = self.stream_ports("b1", self.a1_address)?;
 
-        // Only now do the last requests fail. Those in flight are closed, as the kernel would do after 15 minutes. The queued ones are refused.
+        // Only now do the last requests fail. Those in flight are closed, as the kernel would do after 15 minutes. The
+        // queued ones are refused.
         self.reject_connections_to("a1", self.b1_address)?;
         let mut closed = String::new();
         wait_for_step("what is on its way is closed", || {
@@ -259,7 +263,7 @@ impl<'a> LeaderAndPeer<'a> {
         Ok([from_a1, from_b1])
     }
 
-    /// Sees that it is so when nothing is in the way any more.
+    /// Checks that a1 still counts b1 as lost, still leads, and has the same streams after the rules are removed.
     fn assert_b1_stays_lost(&self, streams: &[LocalPorts; 2]) -> Result<()> {
         for _ in 0..5 {
             ensure!(!self.counts_b1_as_connected()?, "a1 counts b1 as connected again");
@@ -291,32 +295,34 @@ fn a_change_continues_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
         .start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
     let plain = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
-    let scene = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &plain)?;
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &plain)?;
     let pair = LeaderAndPeer::for_main_cluster(&lab);
     pair.make_a1_count_b1_as_lost()?;
 
-    // The status tells what is there. Streams show what they are when they are some seconds old.
-    scene.terraform.write_file("main.tf", &(plain.render() + STATUS_HCL))?;
+    // The status reports the real connections. Streams can be recognized when they are some seconds old.
+    fixture
+        .terraform
+        .write_file("main.tf", &(plain.render() + STATUS_HCL))?;
     eventually("the status knows that they are connected", || {
-        scene.terraform.apply()?;
-        let status = scene.terraform.state()?["values"]["outputs"]["status"]["value"].take();
+        fixture.terraform.apply()?;
+        let status = fixture.terraform.state()?["values"]["outputs"]["status"]["value"].take();
         Ok(link_is_connected(&status, "a1", "b1")? && status["healthy"] == true)
     })?;
     ensure!(!pair.counts_b1_as_connected()?, "looking has changed something");
 
-    // c1 is restarted, and everybody is asked whom they reach.
+    // c1 is restarted, and every member is queried for the peers that it reaches.
     let before = member_start_times(&lab, &THREE_HOSTS)?;
     let other = plain.with_member("config", "each.key == \"c1\" ? { \"snapshot-count\" = \"20000\" } : {}");
-    scene.terraform.write_file("main.tf", &other.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &other.render())?;
+    fixture.terraform.apply()?;
     ensure!(pair.counts_b1_as_connected()?, "a1 counts b1 as lost still");
     let after = member_start_times(&lab, &THREE_HOSTS)?;
     ensure!(after["a1"] == before["a1"] && after["b1"] == before["b1"] && after["c1"] != before["c1"]);
-    scene.assert_healthy()?;
-    scene.terraform.destroy().map(drop)
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy().map(drop)
 }
 
-/// An etcd before 3.5.30 adds a member only where all are connected with the leader, as it counts.
+/// etcd before 3.5.30 adds a member only if the leader counts all members as connected.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_is_added_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
@@ -325,17 +331,17 @@ fn a_member_is_added_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
         .only_hosts(&four)
         .start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
-    let mut scene = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.4.23")?;
+    let mut fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.4.23")?;
     LeaderAndPeer::for_main_cluster(&lab).make_a1_count_b1_as_lost()?;
     let members = member_start_times(&lab, &THREE_HOSTS)?;
     let more = Configuration::new(&lab, &four, "3.4.23")?;
-    scene.terraform.write_file("main.tf", &more.render())?;
-    scene.terraform.apply()?;
+    fixture.terraform.write_file("main.tf", &more.render())?;
+    fixture.terraform.apply()?;
     ensure!(
         member_start_times(&lab, &THREE_HOSTS)? == members,
         "a member was restarted"
     );
-    scene.member_hosts = four.to_vec();
-    scene.assert_healthy()?;
-    scene.terraform.destroy().map(drop)
+    fixture.member_hosts = four.to_vec();
+    fixture.assert_healthy()?;
+    fixture.terraform.destroy().map(drop)
 }

@@ -1,4 +1,4 @@
-//! The changes of a random life, and what their user does beside the apply.
+//! The changes of a random life, and the manual steps that their user takes around the apply.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) enum Change {
     RotateCas,
     /// The host gets another public address.
     MoveAddress(&'static str),
-    /// The host that only dials out from now on, if any.
+    /// Makes this host the one that is `outbound_only`, or no host for `None`.
     SetOutboundOnly(Option<&'static str>),
     ReplaceMachine(&'static str, HostKey),
     Snapshot,
@@ -34,7 +34,7 @@ pub(super) enum Change {
     LeaderNetworks(Option<&'static [&'static str]>),
 }
 
-/// The last snapshot, and what its cluster had.
+/// The last snapshot, with the etcd version and the access control of its cluster.
 pub(super) struct Snapshot {
     file: PathBuf,
     version: usize,
@@ -42,11 +42,11 @@ pub(super) struct Snapshot {
 }
 
 impl Change {
-    /// One to three changes for one apply.
-    pub(super) fn random_changes(chance: &mut SeededRng, wanted: &DesiredCluster, has_snapshot: bool) -> Vec<Self> {
+    /// Draws one to three compatible changes for one apply.
+    pub(super) fn random_changes(rng: &mut SeededRng, desired: &DesiredCluster, has_snapshot: bool) -> Vec<Self> {
         let mut changes: Vec<Self> = Vec::new();
-        for _ in 0..chance.choose(&[1, 2, 3]).unwrap_or(1) {
-            let next = Self::random(chance, wanted, has_snapshot);
+        for _ in 0..rng.choose(&[1, 2, 3]).unwrap_or(1) {
+            let next = Self::random(rng, desired, has_snapshot);
             if changes
                 .iter()
                 .all(|other| other.is_compatible_with(next) && next.is_compatible_with(*other))
@@ -81,7 +81,7 @@ impl Change {
         !excluded && !is_same_host && std::mem::discriminant(&self) != std::mem::discriminant(&other)
     }
 
-    /// Whether the provider may ask for two applies.
+    /// Whether the provider may refuse these changes together, and require two applies.
     pub(super) fn may_need_two_applies(changes: &[Self]) -> bool {
         changes
             .iter()
@@ -91,12 +91,12 @@ impl Change {
                 .any(|one| matches!(one, Self::Grow(_) | Self::Shrink(_) | Self::ReplaceMachine(..)))
     }
 
-    fn random(chance: &mut SeededRng, wanted: &DesiredCluster, has_snapshot: bool) -> Self {
+    fn random(rng: &mut SeededRng, desired: &DesiredCluster, has_snapshot: bool) -> Self {
         let mut one_of = |fits: &dyn Fn(&str) -> bool| {
             let hosts: Vec<&'static str> = HOSTS.into_iter().filter(|host| fits(host)).collect();
-            chance.choose(&hosts)
+            rng.choose(&hosts)
         };
-        let is_member = |host: &str| wanted.hosts.contains(host);
+        let is_member = |host: &str| desired.hosts.contains(host);
         // c1 has its router's address, and the router forwards only the usual ports.
         let has_own_address = |host: &str| is_member(host) && host != "c1";
         let (absent, member, mover) = (
@@ -104,33 +104,33 @@ impl Change {
             one_of(&is_member),
             one_of(&has_own_address),
         );
-        let key = chance.choose(&[HostKey::Kept, HostKey::New]);
-        let networks = chance.choose(&[&["A", "B"][..], &["A"], &["C"]]);
+        let key = rng.choose(&[HostKey::Kept, HostKey::New]);
+        let networks = rng.choose(&[&["A", "B"][..], &["A"], &["C"]]);
         let possible = [
             absent.map(Self::Grow),
-            member.filter(|_| wanted.hosts.len() > 3).map(Self::Shrink),
+            member.filter(|_| desired.hosts.len() > 3).map(Self::Shrink),
             Some(Self::ChangeOption),
-            (wanted.version_index + 1 < VERSIONS.len()).then_some(Self::Upgrade),
+            (desired.version_index + 1 < VERSIONS.len()).then_some(Self::Upgrade),
             // etcd 3.4 has no links, and no downgrade leads to it.
-            (wanted.version_index > 1).then_some(Self::Downgrade),
+            (desired.version_index > 1).then_some(Self::Downgrade),
             Some(Self::RotateCas),
             mover.map(Self::MoveAddress),
             Some(Self::SetOutboundOnly(mover.filter(|_| {
-                wanted.outbound_only_host.is_none() && wanted.version_index > 0
+                desired.outbound_only_host.is_none() && desired.version_index > 0
             }))),
             member.zip(key).map(|(host, key)| Self::ReplaceMachine(host, key)),
             Some(Self::Snapshot),
             has_snapshot.then_some(Self::Restore),
-            Some(Self::SetAccessControl(!wanted.has_access_control)),
+            Some(Self::SetAccessControl(!desired.has_access_control)),
             Some(Self::LeaderNetworks(
-                networks.filter(|_| wanted.leader_networks.is_none()),
+                networks.filter(|_| desired.leader_networks.is_none()),
             )),
         ];
         let possible: Vec<Self> = possible.into_iter().flatten().collect();
-        chance.choose(&possible).unwrap_or(Self::ChangeOption)
+        rng.choose(&possible).unwrap_or(Self::ChangeOption)
     }
 
-    /// The time over which the moments of faults are spread.
+    /// About how long the apply of this change takes. The moments of faults are spread over that time.
     pub(super) fn estimated_duration(self) -> Duration {
         Duration::from_secs(match self {
             Self::ChangeOption | Self::Upgrade | Self::Downgrade | Self::RotateCas => 25,
@@ -145,36 +145,36 @@ impl Change {
 }
 
 impl ClusterLife<'_> {
-    /// All that comes before the apply.
+    /// Updates the desired configuration for the change, and takes the manual steps that come before its apply.
     pub(super) fn prepare_change(&mut self, change: Change) -> Result<()> {
-        let wanted = &mut self.desired;
+        let desired = &mut self.desired;
         match change {
-            Change::Grow(host) => wanted.hosts.extend([host]),
+            Change::Grow(host) => desired.hosts.extend([host]),
             Change::Shrink(host) => {
-                wanted.hosts.remove(host);
-                wanted.outbound_only_host.take_if(|home| *home == host);
+                desired.hosts.remove(host);
+                desired.outbound_only_host.take_if(|home| *home == host);
             }
-            Change::ChangeOption => wanted.option_changes += 1,
-            Change::Upgrade => (wanted.version_index, wanted.allow_downgrade) = (wanted.version_index + 1, false),
-            Change::Downgrade => (wanted.version_index, wanted.allow_downgrade) = (wanted.version_index - 1, true),
-            Change::RotateCas => wanted.ca_rotations += 1,
+            Change::ChangeOption => desired.option_changes += 1,
+            Change::Upgrade => (desired.version_index, desired.allow_downgrade) = (desired.version_index + 1, false),
+            Change::Downgrade => (desired.version_index, desired.allow_downgrade) = (desired.version_index - 1, true),
+            Change::RotateCas => desired.ca_rotations += 1,
             Change::MoveAddress(host) => move_address(self.lab, host)?,
-            Change::SetOutboundOnly(home) => wanted.outbound_only_host = home,
+            Change::SetOutboundOnly(home) => desired.outbound_only_host = home,
             Change::ReplaceMachine(host, key) => {
-                *wanted.machine_replacements.entry(host).or_default() += 1;
+                *desired.machine_replacements.entry(host).or_default() += 1;
                 reinstall(self.lab, host, key)?;
                 Lab::attach(self.lab.prefix())?.trust_host_key(host)?;
                 mount_data_volume(self.lab, host)?;
             }
             Change::Snapshot => self.prepare_snapshot()?,
             Change::Restore => self.prepare_restore()?,
-            Change::SetAccessControl(on) => wanted.has_access_control = on,
-            Change::LeaderNetworks(networks) => wanted.leader_networks = networks,
+            Change::SetAccessControl(on) => desired.has_access_control = on,
+            Change::LeaderNetworks(networks) => desired.leader_networks = networks,
         }
         Ok(())
     }
 
-    /// What only this change promises, beyond what the judge sees.
+    /// Checks the specific effects of the change, beyond what the cluster checker covers.
     pub(super) fn verify_change(&self, change: Change) -> Result<()> {
         for host in &self.desired.hosts {
             let runs = crate::harness::observe::member_status(self.lab, host)?.version;
@@ -193,16 +193,17 @@ impl ClusterLife<'_> {
 
     fn etcdctl_on_any_member(&self, arguments: &str) -> Result<String> {
         // Another change of the same step may have left a host without its member.
-        let mut answers = self
+        let mut responses = self
             .desired
             .hosts
             .iter()
             .map(|host| run_etcdctl(self.lab, host, arguments));
-        let first = answers.next().context("no host")?;
-        first.or_else(|error| answers.find_map(Result::ok).ok_or(error))
+        let first = responses.next().context("no host")?;
+        first.or_else(|error| responses.find_map(Result::ok).ok_or(error))
     }
 
-    /// Each snapshot has its own name in a key, by which a restored cluster is known.
+    /// Adds a snapshot to the desired configuration. Each snapshot contains a key with its own name, which identifies a
+    /// cluster that was restored from it.
     fn prepare_snapshot(&mut self) -> Result<()> {
         let mut names = (0..).map(|number| self.artifacts_dir.join(format!("snapshot-{number}.db")));
         let file = names.find(|file| !file.exists()).context("no name")?;
@@ -226,16 +227,17 @@ impl ClusterLife<'_> {
         self.terraform
             .run_with_codes("destroy", &["-target=etcd_cluster.main"])?
             .expect_success()?;
-        let wanted = &mut self.desired;
-        (wanted.snapshot_path, wanted.restore_from) = (None, Some(snapshot.file.clone()));
-        (wanted.version_index, wanted.has_access_control) = (snapshot.version, snapshot.has_access_control);
-        wanted.outbound_only_host.take_if(|_| snapshot.version == 0);
-        self.history = History::start_recording(self.lab, &self.artifacts_dir, self.history.number + 1, &wanted.hosts)?;
+        let desired = &mut self.desired;
+        (desired.snapshot_path, desired.restore_from) = (None, Some(snapshot.file.clone()));
+        (desired.version_index, desired.has_access_control) = (snapshot.version, snapshot.has_access_control);
+        desired.outbound_only_host.take_if(|_| snapshot.version == 0);
+        self.history =
+            History::start_recording(self.lab, &self.artifacts_dir, self.history.number + 1, &desired.hosts)?;
         Ok(())
     }
 }
 
-/// Each host goes back and forth between two addresses.
+/// Gives the host its other public address. Each host alternates between two.
 fn move_address(lab: &Lab, host: &str) -> Result<()> {
     let mut lab = Lab::attach(lab.prefix())?;
     let mut address = lab.public_address(host)?.context("no public address")?.octets();

@@ -1,4 +1,4 @@
-//! What the user of a random life wants, and the configuration that says it.
+//! The desired state of the cluster in a random life, and its Terraform configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub(super) type Hosts = BTreeSet<&'static str>;
 #[derive(Debug, Default)]
 pub(super) struct DesiredCluster {
     pub hosts: Hosts,
-    /// A place in [`VERSIONS`].
+    /// The etcd version, as an index into [`VERSIONS`].
     pub version_index: usize,
     pub allow_downgrade: bool,
     /// How often an option was changed.
@@ -37,10 +37,10 @@ pub(super) struct DesiredCluster {
 }
 
 impl DesiredCluster {
-    pub(super) fn initial(chance: &mut SeededRng) -> Self {
+    pub(super) fn initial(rng: &mut SeededRng) -> Self {
         Self {
             hosts: ["a1", "b1", "c1"].into(),
-            version_index: chance.choose(&[0, 1, 2, 3]).unwrap_or_default(),
+            version_index: rng.choose(&[0, 1, 2, 3]).unwrap_or_default(),
             ..Self::default()
         }
     }

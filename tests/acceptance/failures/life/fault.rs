@@ -1,4 +1,4 @@
-//! The faults of a random life. Each of them heals, and takes nothing that was on a disk.
+//! The faults of a random life. Each of them heals, and destroys no data on a disk.
 
 use anyhow::Result;
 use etcd_lab::{CONTROLLER, Lab};
@@ -15,7 +15,7 @@ const SITES: [&str; 3] = ["A", "B", "C"];
 const VOLUME_MOUNT_UNIT: &str = "[Unit]\nAssertPathExists=!/detached\n[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nOptions=bind\n\
     [Install]\nWantedBy=multi-user.target\n";
 
-/// Takes every block, also those that are reserved for root.
+/// A script that fills the disk, including the blocks that are reserved for root.
 const FILL_DISK_SCRIPT: &str = "mkdir /filler; for size in 1G 64M 4M 256K 16K 4K; do \
     while fallocate -l $size /filler/$((count += 1)) 2>/dev/null; do :; done; done";
 
@@ -47,16 +47,16 @@ pub(super) fn mount_data_volume(lab: &Lab, host: &str) -> Result<()> {
 }
 
 impl Fault {
-    /// One step in nine has none.
-    pub(super) fn random(chance: &mut SeededRng, members: &Hosts, changes: &[Change]) -> Option<Self> {
+    /// Draws a random fault. Returns `None` for one step in nine.
+    pub(super) fn random(rng: &mut SeededRng, members: &Hosts, changes: &[Change]) -> Option<Self> {
         let mut hosts: Vec<&'static str> = members.iter().copied().collect();
         for change in changes {
             if let Change::Grow(host) = change {
                 hosts.push(host);
             }
         }
-        let (host, site) = (chance.choose(&hosts)?, chance.choose(&SITES)?);
-        chance.choose(&[
+        let (host, site) = (rng.choose(&hosts)?, rng.choose(&SITES)?);
+        rng.choose(&[
             None,
             Some(Self::ProviderKilled),
             Some(Self::PowerCut(host)),

@@ -23,7 +23,8 @@ use crate::harness::writer::client::MemberClient;
 
 const MEAN_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Few keys, so that clients meet each other's writes. A put hides a lost write before it, so most writes are swaps.
+/// The keys that the clients use. They are few, so that clients meet each other's writes. A put hides a lost write
+/// before it, so most writes are swaps.
 const KEYS: [u8; 4] = [0, 1, 2, 3];
 const OPERATION_MIX: [OperationKind; 6] = [
     OperationKind::Get,
@@ -64,7 +65,7 @@ struct SharedClientState {
     should_stop: AtomicBool,
 }
 
-/// The record of one cluster, from its founding or its restore on.
+/// The client operations on one cluster, from its bootstrap or restore on.
 pub(super) struct History {
     pub number: usize,
     file: PathBuf,
@@ -73,8 +74,8 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn start_recording(lab: &Lab, folder: &Path, number: usize, hosts: &Hosts) -> Result<Self> {
-        let file = folder.join(format!("history-{number}"));
+    pub(super) fn start_recording(lab: &Lab, dir: &Path, number: usize, hosts: &Hosts) -> Result<Self> {
+        let file = dir.join(format!("history-{number}"));
         let clients = RecordingClients {
             lab_prefix: lab.prefix().to_owned(),
             key_prefix: format!("history-{number}/"),
@@ -128,7 +129,8 @@ impl Drop for History {
 
 struct RecordingClients {
     lab_prefix: String,
-    /// A restored cluster has the keys of earlier histories, so each history has its own.
+    /// The prefix of this history's keys. A restored cluster has the keys of earlier histories, so each history needs
+    /// its own.
     key_prefix: String,
     started_at: Instant,
     file: File,
@@ -150,17 +152,17 @@ impl RecordingClients {
 
     async fn run_client(&self, number: usize, host: &'static str) -> Result<()> {
         let mut client = MemberClient::new(&self.lab_prefix, host).with_root_certificate();
-        let mut chance = SeededRng::with_seed(number as u64);
+        let mut rng = SeededRng::with_seed(number as u64);
         for count in (0_u64..).take_while(|_| !self.shared.should_stop.load(Ordering::Relaxed)) {
-            tokio::time::sleep(MEAN_REQUEST_INTERVAL.mul_f64(2.0 * chance.fraction())).await;
+            tokio::time::sleep(MEAN_REQUEST_INTERVAL.mul_f64(2.0 * rng.fraction())).await;
             if !self.shared.hosts.lock().is_ok_and(|hosts| hosts.contains(host)) {
                 continue;
             }
-            let key = format!("{}{}", self.key_prefix, chance.choose(&KEYS).context("no key")?);
+            let key = format!("{}{}", self.key_prefix, rng.choose(&KEYS).context("no key")?);
             let mut operation = Operation {
                 client: number,
                 host,
-                kind: chance.choose(&OPERATION_MIX).context("no kind")?,
+                kind: rng.choose(&OPERATION_MIX).context("no kind")?,
                 value: format!("{host}-{count}"),
                 expected: self.last_known_values.borrow().get(&key).cloned().unwrap_or_default(),
                 key,
@@ -174,7 +176,7 @@ impl RecordingClients {
             }
             (&self.file).write_all((serde_json::to_string(&operation)? + "\n").as_bytes())?;
             if operation.returned.is_none() {
-                // Each failure costs a look at the host.
+                // Each failure costs a lookup on the host.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
@@ -195,7 +197,7 @@ impl RecordingClients {
 }
 
 impl Operation {
-    /// Returns the value that it found.
+    /// Sends the operation to etcd, and returns the value that the key had.
     async fn send(&self, mut etcd: etcd_client::Client) -> Result<String, etcd_client::Error> {
         let (key, value) = (self.key.as_str(), self.value.as_str());
         match self.kind {

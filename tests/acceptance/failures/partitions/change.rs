@@ -10,10 +10,10 @@ use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{debug_logs, eventually, run_etcdctl};
 use crate::harness::writer::Writer;
 
-/// How long an apply may take that has a site cut off in its middle: its own time-outs, one after the other for the blocks.
+/// The longest time that an apply may take if a site is cut off in its middle: the sum of the timeouts of its blocks.
 pub(super) const MAX_APPLY_TIME: Duration = Duration::from_secs(240);
 
-/// Site B is no longer reached from anywhere.
+/// Cuts site B off from the other sites and from Terraform.
 pub(super) fn cut_site_b(lab: &Lab) -> Result<()> {
     ["A", "C", CONTROLLER].iter().try_for_each(|end| lab.cut_link("B", end))
 }
@@ -24,14 +24,14 @@ pub(super) fn heal_site_b(lab: &Lab) -> Result<()> {
         .try_for_each(|end| lab.heal_link("B", end))
 }
 
-/// The same for an apply that has a site cut off: short enough to see it given up.
+/// Shortens the timeouts of a configuration, so that a test sees an apply give up on a site that is cut off.
 pub(super) fn with_short_timeouts(configuration: Configuration) -> Configuration {
     configuration
         .with_ssh("keep_alive", hcl_string("3s"))
         .with_member("timeouts", "{ create = \"30s\", update = \"20s\", delete = \"30s\" }")
 }
 
-/// A change that is under way.
+/// A change of a cluster during which site B is cut off, and its expected behavior.
 pub(super) struct PartitionedChange<'a> {
     pub fixture: ClusterFixture<'a>,
     pub description: &'static str,
@@ -39,13 +39,13 @@ pub(super) struct PartitionedChange<'a> {
     pub configuration: Configuration,
     /// Further text for `main.tf`.
     pub extra_hcl: String,
-    /// Where members are to be.
+    /// The hosts that have members after the change.
     pub desired_hosts: Vec<&'a str>,
-    /// Whether those that are not cut off are a quorum, whatever the change did before.
+    /// Whether the members that are not cut off are a quorum, however far the change has come.
     pub keeps_quorum: bool,
-    /// Whether it needs what is cut off, and so has to fail.
+    /// Whether the change needs the site that is cut off, so that its apply has to fail.
     pub needs_all_sites: bool,
-    /// How many applies it takes.
+    /// How many applies the change takes.
     pub apply_count: u32,
 }
 
@@ -107,14 +107,14 @@ impl<'a> PartitionedChange<'a> {
             ensure!(cut_at.elapsed() < MAX_APPLY_TIME, "{what}: the apply does not end");
             std::thread::sleep(Duration::from_millis(50));
         }
-        let said = running.wait()?;
+        let output = running.wait()?;
         let took = cut_at.elapsed();
         if self.keeps_quorum {
             ensure!(
                 writer.acknowledged_count() > before,
                 "{what}: nothing is written while site B is cut off\n{}{}{}",
-                said.stdout,
-                said.stderr,
+                output.stdout,
+                output.stderr,
                 debug_logs(lab, &self.fixture.member_hosts)
             );
             // The members on this side have a leader.
@@ -122,14 +122,14 @@ impl<'a> PartitionedChange<'a> {
                 Ok(run_etcdctl(lab, "a1", "put during/cut yes").is_ok())
             })?;
         }
-        if said.success() {
+        if output.success() {
             ensure!(
                 !self.needs_all_sites,
                 "{what}: it succeeded with a site cut off: {}",
-                said.stdout
+                output.stdout
             );
         } else {
-            assert_names_cut_server(what, &said)?;
+            assert_names_cut_server(what, &output)?;
         }
         heal_site_b(lab)?;
         eventually("B is back", || Ok(run_etcdctl(lab, "b1", "put after/cut yes").is_ok()))?;
@@ -141,7 +141,7 @@ impl<'a> PartitionedChange<'a> {
                 .terraform
                 .apply()
                 .with_context(|| format!("{what}, after the cut"))?;
-            // The client trusts and shows what the hosts do, from its next connection on.
+            // The client uses the hosts' current CAs and certificates from its next connection on.
             self.desired_hosts.iter().for_each(|host| writer.add_host(host));
         }
         self.fixture.member_hosts = self.desired_hosts;
@@ -152,9 +152,9 @@ impl<'a> PartitionedChange<'a> {
     }
 }
 
-/// Some error says which server is not reached; others may say that they had to wait for that.
-pub(super) fn assert_names_cut_server(what: &str, said: &Output) -> Result<()> {
-    let text = said.stderr.replace("│ ", "");
+/// Checks that some error names a server that is cut off. Other errors may only report that they had to wait for it.
+pub(super) fn assert_names_cut_server(what: &str, output: &Output) -> Result<()> {
+    let text = output.stderr.replace("│ ", "");
     let errors: Vec<&str> = text.split("Error: ").skip(1).collect();
     let names_one = |error: &&str| {
         ["b1", "b2"].iter().any(|name| error.contains(name)) || error.contains("quorum") || error.contains("healthy")

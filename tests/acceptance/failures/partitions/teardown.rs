@@ -12,7 +12,7 @@ use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::leftovers;
 
 const DESTROY_ARGUMENTS: [&str; 4] = ["destroy", "-auto-approve", "-input=false", "-no-color"];
-/// Has the services of site B take a while to stop, so that there is a moment in which they do.
+/// A script that makes the etcd service take five seconds to stop, so that a test can cut the site off meanwhile.
 const SLOW_STOP_SCRIPT: &str = "d=/run/systemd/system/etcd-main.service.d; mkdir -p $d; \
     printf '[Service]\\nExecStop=/bin/sleep 5\\n' >$d/slow.conf; systemctl daemon-reload";
 const UNDO_SLOW_STOP_SCRIPT: &str = "rm -r /run/systemd/system/etcd-main.service.d; systemctl daemon-reload";
@@ -32,21 +32,21 @@ const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service 
     /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
     userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";
 
-/// The servers of site B run their scripts, but their answers are lost.
+/// The servers of site B run their scripts, but their responses are lost.
 #[test]
 #[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
     let lab = lab_with_latency("cut-destroy")?;
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
-    scene.terraform.checker.allow_degraded_on("server-left-behind");
-    scene.terraform.write_file(
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    fixture.terraform.checker.allow_degraded_on("server-left-behind");
+    fixture.terraform.write_file(
         "main.tf",
         &with_short_timeouts(Configuration::new(&lab, &FIVE_HOSTS, ETCD_VERSION)?).render(),
     )?;
     for host in ["b1", "b2"] {
         lab.exec(host, SLOW_STOP_SCRIPT)?.ok()?;
     }
-    let mut running = scene.terraform.start_in_background(&DESTROY_ARGUMENTS)?;
+    let mut running = fixture.terraform.start_in_background(&DESTROY_ARGUMENTS)?;
     let start = Instant::now();
     let stops = |host: &str| {
         let state = lab.exec(host, "systemctl is-active etcd-main")?;
@@ -62,33 +62,34 @@ fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
         ensure!(cut_at.elapsed() < MAX_APPLY_TIME, "the destroy does not end");
         std::thread::sleep(Duration::from_millis(50));
     }
-    let said = running.wait()?;
+    let output = running.wait()?;
     eprintln!("destroyed, site B cut off: it ended after {:.1?}", cut_at.elapsed());
-    ensure!(!said.success(), "it succeeded with a site cut off: {}", said.stdout);
-    assert_names_cut_server("everything destroyed", &said)?;
+    ensure!(!output.success(), "it succeeded with a site cut off: {}", output.stdout);
+    assert_names_cut_server("everything destroyed", &output)?;
     heal_site_b(&lab)?;
     for host in ["b1", "b2"] {
         lab.exec(host, UNDO_SLOW_STOP_SCRIPT)?.ok()?;
     }
     let begun = Instant::now();
-    scene.terraform.destroy().context("after the cut")?;
+    fixture.terraform.destroy().context("after the cut")?;
     eprintln!("destroyed, after the cut: {:.1?}", begun.elapsed());
     assert_no_leftovers(&lab, &FIVE_HOSTS)?;
 
-    // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their leftovers.
-    let scene = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
-    scene.terraform.checker.allow_degraded_on("server-left-behind");
+    // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their
+    // leftovers.
+    let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
+    fixture.terraform.checker.allow_degraded_on("server-left-behind");
     cut_site_b(&lab)?;
     let begun = Instant::now();
-    let said = scene.terraform.destroy().context("with site B cut off")?;
+    let output = fixture.terraform.destroy().context("with site B cut off")?;
     eprintln!("destroyed, site B cut off before: {:.1?}", begun.elapsed());
-    let said = said.replace('\n', " ");
+    let output = output.replace('\n', " ");
     for host in ["b1", "b2"] {
         for words in [
             format!("The member's files stay on server {host}"),
             format!("Server {host} was not cleaned up"),
         ] {
-            ensure!(said.contains(&words), "not said: {words}\n{said}");
+            ensure!(output.contains(&words), "not said: {words}\n{output}");
         }
     }
     assert_no_leftovers(&lab, &["a1", "a2", "c1"])?;

@@ -1,21 +1,22 @@
-//! What is wrong with the answers of a cluster. No I/O.
+//! Finds the faults in the responses of a cluster. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// What the judge has seen of a cluster at its last look.
+/// What the checker observed of a cluster at its last check.
 #[derive(Debug, Default)]
 pub(super) struct ClusterHistory {
     pub cluster_id: Option<u64>,
     pub revision: u64,
     /// The keys whose writes were acknowledged.
     pub acknowledged_keys: BTreeSet<String>,
-    /// The lab's hosts that had its members.
+    /// The lab's hosts that had the cluster's members.
     pub member_hosts: BTreeSet<String>,
 }
 
-/// `statuses`: what `etcdctl endpoint status` said of the member on each server. `list`: what `etcdctl member list` said.
+/// Describes each expected member that is missing or no voter, and each unexpected one. `statuses` has the output of
+/// `etcdctl endpoint status` for each server, and `list` that of `etcdctl member list`.
 pub(super) fn membership_faults(
     members: &BTreeSet<String>,
     statuses: &BTreeMap<String, Value>,
@@ -48,7 +49,8 @@ pub(super) fn membership_faults(
     faults
 }
 
-/// `header`: that of the answer to a new write. `keys`: the judge's keys that the cluster has.
+/// Describes a changed cluster ID, a lower revision and each lost write. `header` is from the response to a new write,
+/// and `keys` are the checker's keys that the cluster has.
 pub(super) fn data_faults(past: &ClusterHistory, header: &Value, keys: &BTreeSet<String>) -> Vec<String> {
     let (id, revision) = (header["cluster_id"].as_u64(), header["revision"].as_u64().unwrap_or(0));
     let mut faults = Vec::new();

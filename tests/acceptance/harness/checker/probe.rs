@@ -1,4 +1,5 @@
-//! The judge's questions to the lab's hosts. A server need not have its host's name, so each host says whose files it has.
+//! The checker's queries to the lab's hosts. A server need not have its host's name, so each host reports which
+//! server's files it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use crate::harness::fixture::ETCD_VERSION;
 
 const CHECKER_KEY_PREFIX: &str = "/judge/";
 
-/// Sets `server`, and the options of `etcdctl`. Ends if the host has no member of the cluster.
+/// Shell text that sets `server` and the options of `etcdctl`. It exits if the host has no member of the cluster.
 const ETCD_CLIENT_SCRIPT: &str = r#"etc=/etc/etcd/$name
 [ "$(cat "$etc/token")" = "$token" ] && [ -f "$etc/etcd.yaml" ] || exit 0
 server=$(sed -n 's/^name: "\(.*\)"$/\1/p' "$etc/etcd.yaml")
@@ -24,7 +25,8 @@ const K3S_CLIENT_SCRIPT: &str = r#"etc=/etc/etcd-k3s/$name tls=/var/lib/rancher/
 server=$(cat "$etc/server")
 set -- --endpoints=https://127.0.0.1:2379 --cacert=$tls/server-ca.crt --cert=$tls/client.crt --key=$tls/client.key
 "#;
-/// Files of another cluster of the same name are not the judge's business.
+/// A script that lists what an etcd cluster has left on a host. It ignores the files of another cluster with the same
+/// name.
 const ETCD_LEFTOVERS_SCRIPT: &str = r#"[ ! -f "/etc/etcd/$name/token" ] || [ "$(cat "/etc/etcd/$name/token")" = "$token" ] || exit 0
 ls -d "/etc/etcd/$name" "/etc/etcd-links/$name" /etc/systemd/system/etcd*[-@]"$name".* /etc/systemd/system/*/etcd*[-@]"$name".* /etc/init.d/etcd*-"$name"
 grep "^etcd-$name:" /etc/passwd /etc/group; grep -F ".$name.etcd.internal" /etc/hosts; pgrep -af "/run/[e]tcd-$name/"
@@ -33,10 +35,11 @@ const K3S_LEFTOVERS_SCRIPT: &str = r#"[ ! -f "/etc/etcd-k3s/$name/id" ] || [ "$(
 ls -d "/etc/etcd-k3s/$name" /etc/systemd/system/etcd-k3s*"$name".*; nft list tables | grep -w "etcd_k3s_$name"
 "#;
 
-/// What a script prints on a host. Nothing if the host is off.
+/// Runs a script on a host with the cluster's `name` and `token` set, and returns its standard output. Empty if the
+/// host is off.
 fn script_output(lab: &Lab, host: &str, cluster: &ClusterInState, script: &str) -> String {
     let script = format!("name='{}' token='{}'\n{script}", cluster.name, cluster.token);
-    lab.exec(host, &script).map(|said| said.stdout).unwrap_or_default()
+    lab.exec(host, &script).map(|output| output.stdout).unwrap_or_default()
 }
 
 /// The lines that `commands` print on a host that has a member. `ctl` is `etcdctl` for that member.
@@ -52,8 +55,8 @@ fn run_with_etcdctl(lab: &Lab, host: &str, cluster: &ClusterInState, commands: &
         [ -x $program ] || program=$(readlink \"/proc/$(pgrep -xo etcd)/exe\")ctl
         ctl() {{ $program $options --command-timeout=10s \"$@\" 2>&1; }}"
     );
-    let said = script_output(lab, host, cluster, &format!("{client}{ctl}\n{commands}"));
-    said.lines().map(str::to_owned).collect()
+    let output = script_output(lab, host, cluster, &format!("{client}{ctl}\n{commands}"));
+    output.lines().map(str::to_owned).collect()
 }
 
 fn json_line_containing(lines: &[String], with: &str) -> Option<Value> {
@@ -61,19 +64,19 @@ fn json_line_containing(lines: &[String], with: &str) -> Option<Value> {
     serde_json::from_str(line).ok()
 }
 
-/// Looks at a cluster once, and returns its faults. `past` gets what was acknowledged.
+/// Probes a cluster once, and returns its faults. Records the acknowledged write and the members' hosts in `past`.
 pub(super) fn probe_cluster(lab: &Lab, cluster: &ClusterInState, past: &mut ClusterHistory) -> Vec<String> {
     let commands = match cluster.kind {
         ClusterKind::K3sWithoutEtcd => "echo \"$server\"",
         ClusterKind::Etcd | ClusterKind::K3s => "echo \"$server\"; ctl endpoint status -w json",
     };
-    let answers: Vec<(&str, Vec<String>)> = std::thread::scope(|scope| {
+    let responses: Vec<(&str, Vec<String>)> = std::thread::scope(|scope| {
         let ask = |host| scope.spawn(move || (host, run_with_etcdctl(lab, host, cluster, commands)));
         let asked: Vec<_> = lab.hosts().into_iter().map(ask).collect();
         asked.into_iter().filter_map(|one| one.join().ok()).collect()
     });
     let (mut statuses, mut hosts) = (BTreeMap::new(), BTreeSet::new());
-    for (host, lines) in answers {
+    for (host, lines) in responses {
         let server = lines.first().filter(|server| cluster.member_servers.contains(*server));
         let status = json_line_containing(&lines, "\"Status\"")
             .or((cluster.kind == ClusterKind::K3sWithoutEtcd).then_some(Value::Null));
@@ -98,7 +101,7 @@ pub(super) fn probe_cluster(lab: &Lab, cluster: &ClusterInState, past: &mut Clus
     faults.into_iter().map(|fault| format!("{name}: {fault}")).collect()
 }
 
-/// The member list, a write and the earlier writes, through the member on one host.
+/// Checks the member list, a new write and the earlier writes through the member on `host`, and returns the faults.
 fn probe_through_member(
     lab: &Lab,
     host: &str,

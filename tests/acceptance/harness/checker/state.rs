@@ -16,12 +16,12 @@ pub(super) enum ClusterKind {
 pub(crate) struct ClusterInState {
     pub(super) kind: ClusterKind,
     pub(super) name: String,
-    /// What sets it apart, as its servers have it in a file.
+    /// The value that identifies the cluster, which its servers have in a file: the token of etcd, or the ID of k3s.
     pub(super) token: String,
     pub(super) servers: BTreeSet<String>,
     /// The servers that have a member in the state.
     pub(super) member_servers: BTreeSet<String>,
-    /// Whether it was restored or recovered.
+    /// Whether the cluster was restored from a snapshot or recovered from a survivor.
     pub(super) is_restored_or_recovered: bool,
 }
 

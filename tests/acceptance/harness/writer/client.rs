@@ -16,11 +16,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// How long to wait before a member is dialled again that did not let itself be dialled.
+/// How long to wait before dialing a member again after a failed connection attempt.
 const REDIAL_DELAY: Duration = Duration::from_millis(100);
 /// How many keys are read at once.
 const KEYS_PER_PAGE: i64 = 5000;
-/// Prints the paths that exist, and the member's port for clients. It is one script, since it runs several times a second while a member is down.
+/// A script that prints which certificate directories exist on a host, and the member's client port. It is a single
+/// script, since it runs several times a second while a member is down.
 const LOOKUP_SCRIPT: &str = r#"for path in /etc/plain-client /var/lib/rancher/k3s/server/tls/etcd; do
   if test -e "$path"; then echo "$path"; fi
 done
@@ -31,17 +32,17 @@ if test -e "$path"; then echo "$path"; sed -n 's/^listen-client-urls: .*:\([0-9]
 pub(crate) struct MemberClient {
     lab_prefix: String,
     host: String,
-    /// The name of the certificate on the host that it shows.
+    /// The name of the certificate on the host that this client presents.
     certificate_name: &'static str,
     endpoint: Option<MemberEndpoint>,
     pending_lookup: Option<JoinHandle<Result<MemberEndpoint>>>,
     connection: Option<etcd_client::Client>,
 }
 
-/// The name of the member, and what to trust and to show.
+/// The member's TLS server name, and the client's TLS configuration.
 type TlsSettings = (ServerName<'static>, Arc<rustls::ClientConfig>);
 
-/// Where the member is, and what to trust and to show: those that lie on its host.
+/// The address of a member, and the TLS settings from the certificates on its host.
 #[derive(Clone)]
 struct MemberEndpoint {
     address: String,
@@ -49,7 +50,7 @@ struct MemberEndpoint {
 }
 
 impl MemberClient {
-    /// A client that looks up where the member is when it first needs it.
+    /// Creates a client that looks up the member's address and certificates at its first request.
     pub(crate) fn new(prefix: &str, host: &str) -> Self {
         Self {
             lab_prefix: prefix.to_owned(),
@@ -61,7 +62,7 @@ impl MemberClient {
         }
     }
 
-    /// The same with root's certificate, which access control lets do everything.
+    /// Makes the client present root's certificate, which access control allows everything.
     pub(crate) fn with_root_certificate(mut self) -> Self {
         self.certificate_name = "operator";
         self
@@ -72,8 +73,8 @@ impl MemberClient {
         &self.host
     }
 
-    pub(crate) async fn put(&mut self, key: &str, patience: Duration) -> Result<()> {
-        let put = self.send_request(patience, |mut etcd| async move { etcd.put(key, key, None).await });
+    pub(crate) async fn put(&mut self, key: &str, timeout: Duration) -> Result<()> {
+        let put = self.send_request(timeout, |mut etcd| async move { etcd.put(key, key, None).await });
         put.await.map(drop)
     }
 
@@ -87,16 +88,16 @@ impl MemberClient {
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
         let client = self.connect(patience).await?;
-        let Ok(answer) = timeout(patience, request(client.clone())).await else {
+        let Ok(response) = timeout(patience, request(client.clone())).await else {
             self.connection = None;
             bail!("no answer in {patience:?}");
         };
-        self.connection = answer.is_ok().then_some(client);
-        if answer.is_err() {
+        self.connection = response.is_ok().then_some(client);
+        if response.is_err() {
             // The certificates may be others by now.
             self.endpoint = None;
         }
-        Ok(answer?)
+        Ok(response?)
     }
 
     /// The numbers of all keys that begin with `keys`, read from a quorum.
@@ -143,7 +144,8 @@ impl MemberClient {
         client
     }
 
-    /// On a busy machine a look takes longer than `patience`. The next call then waits for the same look, or none would ever end in time.
+    /// Returns the member's endpoint, and looks it up if it is not known. On a busy machine a lookup takes longer than
+    /// `timeout`. The next call then waits for the same lookup, since otherwise none would ever finish in time.
     async fn resolve_endpoint(&mut self, patience: Duration) -> Result<MemberEndpoint> {
         if let Some(way) = &self.endpoint {
             return Ok(way.clone());
@@ -157,7 +159,7 @@ impl MemberClient {
     }
 }
 
-/// The look takes processes of their own, and a thread where it may take its time.
+/// Looks up a member's endpoint on a blocking thread, since the lookup runs other processes.
 fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<MemberEndpoint>> {
     let (prefix, host) = (prefix.to_owned(), host.to_owned());
     tokio::task::spawn_blocking(move || {
@@ -168,8 +170,9 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
         // etcd's default, if there is no configuration yet.
         let port: u16 = found.lines().find_map(|line| line.parse().ok()).unwrap_or(2379);
         let address = format!("{public}:{}", lab.public_port(&host, port)?);
-        for (folder, authority, name) in [
-            // The credentials for a cluster that was made by other means. This client uses addresses, before and after the adoption.
+        for (dir, ca, name) in [
+            // The credentials for a cluster that was made by other means. This client uses addresses, before and after
+            // the adoption.
             ("/etc/plain-client", "ca", public.to_string()),
             // Those of the etcd in k3s.
             (
@@ -178,8 +181,8 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
                 "127.0.0.1".to_owned(),
             ),
         ] {
-            if has(folder) {
-                let tls = tls_from_host_dir(&lab, &host, (folder, authority), name)?;
+            if has(dir) {
+                let tls = tls_from_host_dir(&lab, &host, (dir, ca), name)?;
                 return Ok(MemberEndpoint { address, tls });
             }
         }
@@ -190,9 +193,9 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
         ensure!(has("/etc/etcd/main/etcd.yaml"), "no member on {host} yet");
         let files = lab.exec(&host, &script)?.ok()?;
         let tls = match files.split("\n=\n").collect::<Vec<_>>()[..] {
-            [name, authority, certificate, key] => {
+            [name, ca, certificate, key] => {
                 let name = ServerName::try_from(format!("{}.main.etcd.internal", name.trim_matches(['"', '\n', ' '])))?;
-                Some((name, Arc::new(tls_config(authority, certificate, key)?)))
+                Some((name, Arc::new(tls_config(ca, certificate, key)?)))
             }
             _ => None,
         };
@@ -200,28 +203,23 @@ fn spawn_endpoint_lookup(prefix: &str, host: &str, certificate: &'static str) ->
     })
 }
 
-/// The client whose certificate is in this folder, with the name of its authority's file.
-fn tls_from_host_dir(
-    lab: &Lab,
-    host: &str,
-    (folder, authority): (&str, &str),
-    name: String,
-) -> Result<Option<TlsSettings>> {
-    let script =
-        format!("cd {folder}; cat {authority}.crt; echo; echo =; cat client.crt; echo; echo =; cat client.key");
+/// Reads TLS settings from a directory on the host, given with the name of its CA file. Returns `None` if the files are
+/// missing.
+fn tls_from_host_dir(lab: &Lab, host: &str, (dir, ca): (&str, &str), name: String) -> Result<Option<TlsSettings>> {
+    let script = format!("cd {dir}; cat {ca}.crt; echo; echo =; cat client.crt; echo; echo =; cat client.key");
     let files = lab.exec(host, &script)?;
     match files.stdout.split("\n=\n").collect::<Vec<_>>()[..] {
-        [authority, certificate, key] if files.success() => {
+        [ca, certificate, key] if files.success() => {
             let name = ServerName::try_from(name)?;
-            Ok(Some((name, Arc::new(tls_config(authority, certificate, key)?))))
+            Ok(Some((name, Arc::new(tls_config(ca, certificate, key)?))))
         }
         _ => Ok(None),
     }
 }
 
-fn tls_config(authority: &str, certificate: &str, key: &str) -> Result<rustls::ClientConfig> {
+fn tls_config(ca: &str, certificate: &str, key: &str) -> Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(authority.as_bytes()) {
+    for root in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         roots.add(root?)?;
     }
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();

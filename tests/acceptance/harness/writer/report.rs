@@ -9,29 +9,28 @@ use anyhow::{Result, ensure};
 /// A write that a member acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct AcknowledgedWrite {
-    /// Its number.
+    /// The number in the written key.
     pub key_number: u64,
-    /// The host of the member that acknowledged it.
+    /// The host of the member that acknowledged the write.
     pub host: String,
-    /// When, from the writer's start.
+    /// The time of the acknowledgment, from the writer's start.
     pub since_start: Duration,
 }
 
 /// The longest time without an acknowledged write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pause {
-    /// When it began, from the writer's start.
+    /// When the pause began, from the writer's start.
     pub began_at: Duration,
-    /// How long it was.
     pub length: Duration,
 }
 
 /// The writes through one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberWrites {
-    /// How many writes it acknowledged.
+    /// How many writes the member acknowledged.
     pub acknowledged_count: usize,
-    /// The longest time between two of them.
+    /// The longest time between two writes that the member acknowledged.
     pub longest_pause: Pause,
 }
 
@@ -40,19 +39,22 @@ pub(crate) struct MemberWrites {
 pub(crate) struct WriteReport {
     /// How many writes were acknowledged.
     pub acknowledged_count: usize,
-    /// Acknowledged and not read back, by the host of the member that does not have them.
+    /// The numbers of the acknowledged keys that were not read back, by the host of the member that lacks them.
     pub lost_by_host: BTreeMap<String, Vec<u64>>,
-    /// The longest time in which no member acknowledged a write: the cluster's own pause. The time to the writer's end counts.
+    /// The longest time in which no member acknowledged a write: the cluster's own pause. The time to the writer's end
+    /// counts.
     pub longest_pause: Pause,
-    /// The same for each member alone, by its host; up to its last acknowledged write.
+    /// The count and the longest pause of each member's writes, by its host. The pause counts up to the member's last
+    /// acknowledged write.
     pub writes_by_host: BTreeMap<String, MemberWrites>,
     /// Members through which nothing could be read back, and why.
     pub read_errors_by_host: BTreeMap<String, String>,
-    /// From the writer's start to its end.
+    /// The time from the writer's start to its end.
     pub duration: Duration,
 }
 
-/// Puts it together.
+/// Builds the report from the acknowledged writes, the writer's running time, and the keys that were read back from
+/// each host.
 pub(super) fn build_report(
     mut writes: Vec<AcknowledgedWrite>,
     duration: Duration,
@@ -110,7 +112,8 @@ fn longest_pause(times: &[Duration]) -> Pause {
 }
 
 impl WriteReport {
-    /// An error when an acknowledged write was not read back, or nothing was written, or a member could not be read from.
+    /// An error when an acknowledged write was not read back, or nothing was written, or a member could not be read
+    /// from.
     pub(crate) fn assert_nothing_lost(&self) -> Result<()> {
         ensure!(self.acknowledged_count > 0, "nothing was written");
         ensure!(

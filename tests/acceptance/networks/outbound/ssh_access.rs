@@ -1,4 +1,4 @@
-//! Terraform reaches a home through its link, and keeps that way as long as it needs it.
+//! Terraform reaches an outbound-only server through its link, and keeps that link as long as it needs it.
 
 use std::net::Ipv4Addr;
 
@@ -31,10 +31,10 @@ fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Re
     let closed = "nft add table ip closed; nft add chain ip closed input '{ type filter hook input priority 0; }'; \
                   nft add rule ip closed input iif lo tcp dport 22 reject";
     run_on(&lab, "b1", closed)?;
-    let said = terraform.apply_expecting_failure()?;
+    let output = terraform.apply_expecting_failure()?;
     ensure!(
-        said.contains("ssh_link = false") && !said.contains("firewall"),
-        "{said}"
+        output.contains("ssh_link = false") && !output.contains("firewall"),
+        "{output}"
     );
     run_on(&lab, "b1", "nft delete table ip closed")?;
     terraform.apply()?;
@@ -89,18 +89,18 @@ fn the_cleanup_command_for_an_outbound_server_that_was_off_leaves_nothing() -> R
             .fold(three.with_cluster("name", "\"second\""), ports)
             .render(),
     )?;
-    let said = second.apply_expecting_failure()?;
+    let output = second.apply_expecting_failure()?;
     ensure!(
-        said.contains("only one cluster") && !said.contains("port 2382"),
-        "{said}"
+        output.contains("only one cluster") && !output.contains("port 2382"),
+        "{output}"
     );
 
     lab.power_off("b1")?;
-    let said = terraform
+    let output = terraform
         .run_with_codes("destroy", &[])?
         .expect_warning("server-left-behind", &[])?
         .to_string();
-    let command = said
+    let command = output
         .lines()
         .find_map(|line| Some(&line[line.find("systemctl disable")?..]));
     lab.power_on("b1")?;

@@ -1,4 +1,4 @@
-//! Five members, two of them at different homes, through the faults of such lines.
+//! Five members, two of them outbound-only in different sites, go through the faults of residential connections.
 
 use std::time::Instant;
 
@@ -12,7 +12,8 @@ use crate::harness::observe::{assert_no_leftovers, move_leader_to};
 const HOSTS: [&str; 5] = ["a1", "a2", "b1", "c1", "d1"];
 const OUTBOUND_ONLY_HOSTS: [&str; 2] = ["b1", "d1"];
 
-/// Prints how long it takes until all members write. A home leads, so the other home needs its relay.
+/// Waits until all members accept writes after the fault `from`, and prints how long that took. Then makes an
+/// outbound-only member the leader, so that the other one needs its relay.
 fn wait_for_recovery(lab: &Lab, from: &str) -> Result<()> {
     let began = Instant::now();
     for host in HOSTS {
@@ -89,7 +90,8 @@ fn two_outbound_members_survive_faults_of_their_connections() -> Result<()> {
     assert_no_leftovers(&lab)
 }
 
-/// A home dials a server that accepts connections outside its link. So with the leader there, a new link is not enough.
+/// An outbound-only member dials a reachable server directly, outside its link. So with the leader on such a server, a
+/// new link is not enough.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_outbound_member_reconnects_while_a_reachable_member_leads() -> Result<()> {
@@ -131,11 +133,11 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     let steal = || run_on(&lab, "b1", "install -m 600 /etc/etcd-links/main/key /root/key");
     let thief = |options: &str, words: &str| {
         let ssh = "ssh -n -F none -i /root/key -p 2382 -o BatchMode=yes -o ExitOnForwardFailure=yes -o HostKeyAlias=a1 -o UserKnownHostsFile=/etc/etcd-links/main/known_hosts";
-        let said = lab.exec("b1", &format!("timeout 60 {ssh} etcd-link@203.0.113.11 {options} 2>&1"))?;
+        let output = lab.exec("b1", &format!("timeout 60 {ssh} etcd-link@203.0.113.11 {options} 2>&1"))?;
         ensure!(
-            !said.success() && said.stdout.contains(words),
+            !output.success() && output.stdout.contains(words),
             "{options}: {}",
-            said.stdout
+            output.stdout
         );
         Ok(())
     };
@@ -149,7 +151,8 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
         run_on(&lab, host, "touch -d '-400 days' /etc/etcd-links/main/key")?;
     }
     ensure!(terraform.converge(&three.render())?.contains("Code: link-keys-due"));
-    // With its default penalties, this OpenSSH would block the home's address after three or four tries.
+    // With its default penalties, this OpenSSH would block the outbound-only server's address after three or four
+    // tries.
     (0..6).try_for_each(|_| thief("id", "Permission denied"))?;
     steal()?;
     terraform.write_file(
@@ -176,9 +179,9 @@ fn a_relay_with_a_firewall_and_without_its_hosts_file_is_named() -> Result<()> {
     let ssh = format!("{{ host = \"{}\" }}", lab.public_address("b1")?.context("no address")?);
     let two = config_with_outbound_hosts(&lab, &lab.hosts(), &["b1"])?.without_server_argument("b1", "public_address");
     terraform.write_config_and_init(&two.with_server("b1", "ssh", ssh).render())?;
-    let said = terraform.apply_errors()?.remove(0).text;
-    let commands: Vec<&str> = said.lines().filter(|line| line.starts_with("  nft ")).collect();
-    ensure!(commands.len() == 2, "one for links and one for peers: {said}");
+    let output = terraform.apply_errors()?.remove(0).text;
+    let commands: Vec<&str> = output.lines().filter(|line| line.starts_with("  nft ")).collect();
+    ensure!(commands.len() == 2, "one for links and one for peers: {output}");
     run_on(&lab, "a1", &commands.join("\n"))?;
 
     run_on(&lab, "a1", "systemd-run --quiet --unit=other nc -lk 2382")?;

@@ -17,7 +17,8 @@ const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const DATA_DIR: &str = "/var/lib/etcd/main";
 const UNIT_FILE: &str = "/etc/systemd/system/etcd-main.service";
-/// The attacker's program, which deletes its own file and waits. Asked for its version it writes down as whom it runs.
+/// The C source of the attacker's program, which deletes its own file and waits. If it is queried for its version, it
+/// records the user that it runs as.
 const ATTACKER_PROGRAM_C: &str = r#"
 #include <stdio.h>
 #include <string.h>
@@ -34,7 +35,7 @@ int main(int count, char **words) {
 }
 "#;
 
-/// A cluster on whose server a1 etcd's user is the attacker's.
+/// A cluster in which an attacker controls etcd's user on the server a1.
 struct CompromisedCluster<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
@@ -49,14 +50,14 @@ impl<'a> CompromisedCluster<'a> {
         let terraform = Terraform::new(lab, "1.15")?;
         terraform.write_config_and_init(&configuration.render())?;
         terraform.apply()?;
-        let folder = tempfile::tempdir()?;
-        std::fs::write(folder.path().join("program.c"), ATTACKER_PROGRAM_C)?;
+        let dir = tempfile::tempdir()?;
+        std::fs::write(dir.path().join("program.c"), ATTACKER_PROGRAM_C)?;
         let compiled = Command::new("cc")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .args(["-static", "-o", "program", "program.c"])
             .status()?;
         ensure!(compiled.success(), "cc: {compiled}");
-        lab.write_file("a1", "/root/program", &std::fs::read(folder.path().join("program"))?)?;
+        lab.write_file("a1", "/root/program", &std::fs::read(dir.path().join("program"))?)?;
         Ok(Self { lab, terraform })
     }
 
@@ -64,8 +65,8 @@ impl<'a> CompromisedCluster<'a> {
         self.lab.exec("a1", script)?.ok().context(script.to_owned())
     }
 
-    /// Has the service run the program from this path, in place of etcd, as if it had been executed there. The unit's protection against that is off,
-    /// as in earlier versions of this provider.
+    /// Has the service run the program from this path, in place of etcd, as if it had been executed there. The unit's
+    /// protection against that is off, as in earlier versions of this provider.
     fn run_attacker_program(&self, path: &str) -> Result<()> {
         let script = format!(
             "set -e\nmkdir -p \"$(dirname {path})\"\ncp /root/program {path}\nchmod 0755 {path}\nchown -R etcd-main: {DATA_DIR}\n\
@@ -79,7 +80,8 @@ impl<'a> CompromisedCluster<'a> {
         self.run_on_a1(&script).map(drop)
     }
 
-    /// The same under OpenRC, where no sandbox forbids it. The supervisor reads the unit at each start.
+    /// Makes the service run the attacker's program from this path under OpenRC, where no sandbox forbids it. The
+    /// supervisor reads the unit at each start.
     fn run_attacker_under_openrc(&self, path: &str) -> Result<()> {
         self.run_on_a1(&format!(
             "set -e\nmkdir -p \"$(dirname {path})\"\ncp /root/program {path}\nchmod 0755 {path}\n\
@@ -95,10 +97,10 @@ impl<'a> CompromisedCluster<'a> {
         self.run_on_a1(&format!("cp -p /root/unit {UNIT_FILE}")).map(drop)
     }
 
-    /// As whom the program ran when it was asked for its version.
+    /// The users that the attacker's program ran as when it was queried for its version.
     fn version_query_users(&self) -> Result<Vec<String>> {
-        let said = self.lab.exec("a1", &format!("cat {DATA_DIR}/ran 2>/dev/null"))?.stdout;
-        Ok(said.lines().map(str::to_owned).collect())
+        let output = self.lab.exec("a1", &format!("cat {DATA_DIR}/ran 2>/dev/null"))?.stdout;
+        Ok(output.lines().map(str::to_owned).collect())
     }
 }
 
@@ -123,7 +125,8 @@ fn what_etcds_user_has_executed_is_never_run_as_root() -> Result<()> {
     taken.terraform.assert_empty_plan()
 }
 
-/// The path of an executable may hold anything: also what would be another answer of the script that tells it.
+/// The path of an executable may contain anything, including text that looks like another output line of the script
+/// that reports it.
 #[test]
 fn a_crafted_path_cannot_forge_script_output() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("attack-path"))
@@ -166,9 +169,9 @@ fn the_unit_lets_etcd_execute_nothing_of_its_own() -> Result<()> {
            fi\n\
          done"
     );
-    let said = lab.exec("a1", &script)?.ok()?;
-    let executed: Vec<&str> = said.lines().filter(|line| line.ends_with(" 0")).collect();
-    ensure!(executed == ["/bin/sh 0"] && said.lines().count() >= 8, "{said}");
+    let output = lab.exec("a1", &script)?.ok()?;
+    let executed: Vec<&str> = output.lines().filter(|line| line.ends_with(" 0")).collect();
+    ensure!(executed == ["/bin/sh 0"] && output.lines().count() >= 8, "{output}");
     // And it takes snapshots as before.
     lab.exec("a1", "systemctl start etcd-snapshot@main.service")?.ok()?;
     ensure!(!lab.exec("a1", "ls /var/lib/etcd-snapshots/main/*.db")?.ok()?.is_empty());
@@ -197,7 +200,7 @@ fn links_and_pipes_in_the_data_directory_do_not_trap_root() -> Result<()> {
     Ok(())
 }
 
-/// Data that was taken over is in a folder of the former user's, who can put a link in its place.
+/// Adopted data is in a directory of its previous user, who can replace it with a symbolic link.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {

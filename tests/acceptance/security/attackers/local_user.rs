@@ -31,8 +31,11 @@ fn another_users_file_lock_does_not_block_an_apply() -> Result<()> {
     assert_one_cluster(&lab, &["a1"])?;
     // The locks that are waited for are files of root's.
     let tries = "for lock in /run/terraform-provider-etcd.*; do setpriv --reuid=guest --clear-groups flock -n \"$lock\" true 2>&1 && echo got; done";
-    let said = lab.exec("a1", tries)?.stdout;
-    ensure!(said.contains("Permission denied") && !said.contains("got"), "{said}");
+    let output = lab.exec("a1", tries)?.stdout;
+    ensure!(
+        output.contains("Permission denied") && !output.contains("got"),
+        "{output}"
+    );
     terraform.destroy().map(drop)
 }
 
@@ -42,10 +45,10 @@ fn a_binary_that_others_can_change_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("attack-host-path"))
         .only_hosts(&["a1"])
         .start()?;
-    let folder = "/opt/unpacked/etcd";
+    let dir = "/opt/unpacked/etcd";
     // As `tar` unpacks a release for root: with the owner that is in the archive.
     let unpack = format!(
-        "mkdir -p {folder} && cp /opt/etcd/{ETCD_VERSION}/* {folder} && chmod 0755 /opt/unpacked {folder} {folder}/* && chown 528287 {folder} {folder}/*"
+        "mkdir -p {dir} && cp /opt/etcd/{ETCD_VERSION}/* {dir} && chmod 0755 /opt/unpacked {dir} {dir}/* && chown 528287 {dir} {dir}/*"
     );
     lab.exec("a1", &unpack)?.ok()?;
     let chosen = |path: &str| {
@@ -53,27 +56,24 @@ fn a_binary_that_others_can_change_is_refused() -> Result<()> {
             .map(|all| all.with_member("binary", format!("{{ host_path = {} }}", hcl_string(path))))
     };
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.write_config_and_init(&chosen(folder)?.render())?;
+    terraform.write_config_and_init(&chosen(dir)?.render())?;
     let refused = |words: &[&str]| -> Result<()> {
-        let complaints = terraform.apply_errors()?;
-        ErrorDiagnostic::assert_on_attribute(&complaints, "etcd_member.this[\"a1\"]", "binary", words)?;
+        let errors = terraform.apply_errors()?;
+        ErrorDiagnostic::assert_on_attribute(&errors, "etcd_member.this[\"a1\"]", "binary", words)?;
         let there = lab.exec("a1", "ls -d /var/lib/etcd/main/member /etc/systemd/system/etcd-main.service 2>/dev/null; id etcd-main 2>/dev/null")?;
         ensure!(there.stdout.is_empty(), "{}", there.stdout);
         Ok(())
     };
     refused(&[
         "a user other than root",
-        &format!("{folder} 528287:0 755"),
+        &format!("{dir} 528287:0 755"),
         "chown root:root",
         "This step changed nothing",
     ])?;
-    lab.exec(
-        "a1",
-        &format!("chown -R root:root {folder}; chmod g+w {folder}/etcdctl"),
-    )?
-    .ok()?;
-    refused(&[&format!("{folder}/etcdctl root:root 775"), "chmod go-w"])?;
-    lab.exec("a1", &format!("chmod go-w {folder}/etcdctl; chmod 1777 /opt/unpacked"))?
+    lab.exec("a1", &format!("chown -R root:root {dir}; chmod g+w {dir}/etcdctl"))?
+        .ok()?;
+    refused(&[&format!("{dir}/etcdctl root:root 775"), "chmod go-w"])?;
+    lab.exec("a1", &format!("chmod go-w {dir}/etcdctl; chmod 1777 /opt/unpacked"))?
         .ok()?;
     refused(&["/opt/unpacked root:root 1777"])?;
     // As the error says.
@@ -82,10 +82,10 @@ fn a_binary_that_others_can_change_is_refused() -> Result<()> {
     assert_one_cluster(&lab, &["a1"])?;
     terraform.assert_empty_plan()?;
     // Later it is drift, and nothing is done with it.
-    lab.exec("a1", &format!("chmod o+w {folder}"))?.ok()?;
+    lab.exec("a1", &format!("chmod o+w {dir}"))?.ok()?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(plan.contains("a user other than root can modify the binary"), "{plan}");
-    lab.exec("a1", &format!("chmod o-w {folder}"))?.ok()?;
+    lab.exec("a1", &format!("chmod o-w {dir}"))?.ok()?;
     terraform.assert_empty_plan()?;
     terraform.destroy().map(drop)
 }

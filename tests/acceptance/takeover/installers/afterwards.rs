@@ -94,11 +94,11 @@ fn plans_report_closed_directories_and_newly_exposed_ports() -> Result<()> {
         "chown -R etcd: /var/lib/etcd-members/main",
     ] {
         run_on(&lab, "a1", reset)?;
-        let said = terraform
+        let output = terraform
             .run_with_codes("plan", &[])?
             .expect_warning("member-locked-out", &[])?
             .flat_text();
-        let command = said.split_once("un on the server: ").context("no command")?.1;
+        let command = output.split_once("un on the server: ").context("no command")?.1;
         let end = [". For data", " Until then"]
             .iter()
             .filter_map(|end| command.find(end))

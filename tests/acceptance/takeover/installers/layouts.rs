@@ -1,4 +1,4 @@
-//! What public installers leave on a server. The folders beside this file have their units and options.
+//! What public installers leave on a server. The directories beside this file have their units and options.
 
 use std::fs;
 use std::path::Path;
@@ -10,14 +10,14 @@ use etcd_lab::{Lab, cache_dir};
 use crate::harness::observe::run_on;
 
 pub(super) struct InstallerLayout {
-    /// The folder of its files.
+    /// The installer's name, which is also the directory beside this file with its unit and options.
     pub name: &'static str,
     pub version: &'static str,
-    /// The place of the file `options`, if it has one.
+    /// Where the installer puts its file `options` on a server, if it has one.
     pub options_path: Option<&'static str>,
-    /// The folder of its certificates, if it has TLS.
+    /// The directory of the certificates on a server, or `None` without TLS.
     pub pki_dir: Option<&'static str>,
-    /// Each with its owner and mode. The files in it have the same owner.
+    /// The directories that the installer creates, each with its owner and mode. The files in one have the same owner.
     pub directories: &'static [(&'static str, &'static str, &'static str)],
     /// The names in a member's certificate, beside its addresses. Clients use the first one.
     pub certificate_names: &'static [&'static str],
@@ -91,9 +91,9 @@ pub(super) const HARD_WAY_WITH_TLS: InstallerLayout = InstallerLayout {
     ..HARD_WAY
 };
 
-fn openssl_req(folder: &Path, name: &str, subject: &str, further: &[&str]) -> Result<()> {
+fn openssl_req(dir: &Path, name: &str, subject: &str, further: &[&str]) -> Result<()> {
     let mut command = Command::new("openssl");
-    command.current_dir(folder).args([
+    command.current_dir(dir).args([
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90", "-subj", subject,
     ]);
     let made = command
@@ -104,17 +104,17 @@ fn openssl_req(folder: &Path, name: &str, subject: &str, further: &[&str]) -> Re
     Ok(())
 }
 
-/// Writes `ca.crt` and `ca.key` into the folder: one CA for peers and clients.
-pub(super) fn make_ca(folder: &Path) -> Result<()> {
+/// Writes `ca.crt` and `ca.key` into the directory: one CA for peers and clients.
+pub(super) fn make_ca(dir: &Path) -> Result<()> {
     openssl_req(
-        folder,
+        dir,
         "ca",
         "/CN=etcd-ca",
         &["-addext", "keyUsage=critical,keyCertSign,cRLSign"],
     )
 }
 
-/// Puts `ca.crt`, and `member.crt` of that CA with `member.key`, into a folder of the host.
+/// Puts `ca.crt`, and `member.crt` of that CA with `member.key`, into a directory of the host.
 pub(super) fn install_certificate(
     lab: &Lab,
     host: &str,
@@ -143,7 +143,7 @@ pub(super) fn install_certificate(
     Ok(())
 }
 
-/// Only its folder protects the file.
+/// Writes a file with mode 644 on the host, so that only its directory protects it.
 fn write_readable_file(lab: &Lab, host: &str, path: &str, contents: &[u8]) -> Result<()> {
     run_on(lab, host, &format!("umask 022; mkdir -p $(dirname {path})"))?;
     lab.write_file(host, path, contents)?;
@@ -163,7 +163,7 @@ impl InstallerLayout {
         if self.pki_dir.is_some() { "https" } else { "http" }
     }
 
-    /// Starts a cluster on these hosts, whose members are named `old-<host>`. `ca` is the folder of its CA.
+    /// Starts a cluster on these hosts, whose members are named `old-<host>`. `ca` is the directory of its CA.
     pub(super) fn install(&self, lab: &Lab, hosts: &[&str], ca: &Path) -> Result<()> {
         let entry = |host: &&str| {
             Ok(format!(
@@ -200,11 +200,11 @@ impl InstallerLayout {
             self.pki_dir.map_or(Ok(()), |pki| {
                 install_certificate(lab, host, ca, pki, "/CN=etcd-member", self.certificate_names)
             })?;
-            for (folder, owner, mode) in self.directories {
+            for (dir, owner, mode) in self.directories {
                 run_on(
                     lab,
                     host,
-                    &format!("umask 022; mkdir -p {folder} && chown -R {owner} {folder} && chmod {mode} {folder}"),
+                    &format!("umask 022; mkdir -p {dir} && chown -R {owner} {dir} && chmod {mode} {dir}"),
                 )?;
             }
             run_on(

@@ -1,4 +1,5 @@
-//! Clusters as public installers lay them out. Each test goes on after the apply, with the old client, the old unit and a reboot.
+//! Clusters as public installers lay them out. Each test continues after the apply, with the old client, the old unit
+//! and a reboot.
 
 mod afterwards;
 mod layouts;
@@ -23,7 +24,7 @@ use user::{AdoptingUser, CLIENT_HOST};
 pub(crate) const ADOPTION_DROP_IN: &str = "/etc/systemd/system/etcd.service.d/adopted-by-main.conf";
 const ONE_HOST: [&str; 1] = ["a1"];
 
-/// Does what another run of the installer does with its unit.
+/// Enables and restarts the old unit, as another run of the installer would, and checks that it stays inactive.
 pub(crate) fn assert_old_unit_stays_off(lab: &Lab, host: &str) -> Result<()> {
     let script = "systemctl daemon-reload; systemctl enable etcd; systemctl restart etcd; systemctl show -p ActiveState,ConditionResult --value etcd";
     let state = run_on(lab, host, script)?;
@@ -37,7 +38,8 @@ fn lab_with_member_and_client(name: &str) -> Result<Lab> {
         .start()
 }
 
-/// Returns the plan that passed. `refused` has the codes of each plan before it.
+/// Adopts the user's cluster and checks the result. Returns the plan that passed. `refused` has the expected codes of
+/// the plans before it, and `restarts` the expected number of manual restarts.
 fn check_adoption(
     user: &mut AdoptingUser<'_>,
     hosts: &[&str],
@@ -54,7 +56,7 @@ fn check_adoption(
     user.adopt()?;
     for host in hosts {
         assert_old_unit_stays_off(user.lab, host)?;
-        // A second run of an installer resets its folders, and its reset deletes them.
+        // A second run of an installer resets its directories, and its reset deletes them.
         run_on(
             user.lab,
             host,

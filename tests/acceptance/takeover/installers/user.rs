@@ -1,4 +1,4 @@
-//! The user who adopts an installer's cluster, and follows each message word by word.
+//! The user who adopts an installer's cluster, and follows each message exactly.
 
 use std::fmt::Write as _;
 
@@ -24,23 +24,23 @@ pub(super) struct AdoptingUser<'a> {
     has_password: bool,
     /// The codes of each refused plan.
     pub refusal_codes: Vec<String>,
-    /// The rolling restarts by hand.
+    /// How many rolling restarts the user has made by hand.
     pub manual_restarts: u32,
 }
 
 /// The lines of a message that Terraform prints as they are, from the one that begins with `first`.
-fn verbatim_lines<'t>(said: &'t CommandResult, first: &str) -> Result<Vec<&'t str>> {
-    let lines = said.output.stdout.lines().chain(said.output.stderr.lines());
+fn verbatim_lines<'t>(output: &'t CommandResult, first: &str) -> Result<Vec<&'t str>> {
+    let lines = output.output.stdout.lines().chain(output.output.stderr.lines());
     let lines = lines.skip_while(|line| !line.strip_prefix("  ").is_some_and(|line| line.starts_with(first)));
     let lines: Vec<&str> = lines.take_while(|line| line.starts_with("  ")).map(str::trim).collect();
-    ensure!(!lines.is_empty(), "no {first}: {said}");
+    ensure!(!lines.is_empty(), "no {first}: {output}");
     Ok(lines)
 }
 
 /// The value of an argument that a message shows.
-fn advised_value(said: &CommandResult, argument: &str) -> Result<String> {
+fn advised_value(output: &CommandResult, argument: &str) -> Result<String> {
     let start = format!("{argument} = ");
-    Ok(verbatim_lines(said, &start)?.join("\n").replacen(&start, "", 1))
+    Ok(verbatim_lines(output, &start)?.join("\n").replacen(&start, "", 1))
 }
 
 impl<'a> AdoptingUser<'a> {
@@ -88,7 +88,7 @@ impl<'a> AdoptingUser<'a> {
         Ok(user)
     }
 
-    /// The client's host, and the member as that client knows it.
+    /// The host of the old client, and the endpoint URL at which that client reaches the member.
     fn client_host_and_endpoint(&self) -> Result<(&str, String)> {
         let (client, host) = match (self.layout.name, self.layout.certificate_names.first()) {
             ("hard-way", _) => (self.member_hosts[0], "127.0.0.1".to_owned()),
@@ -98,7 +98,7 @@ impl<'a> AdoptingUser<'a> {
         Ok((client, format!("{}://{host}:2379", self.layout.scheme())))
     }
 
-    /// As the old client, with its old settings.
+    /// Runs `etcdctl` as the old client, with the settings that it had before the adoption.
     pub(super) fn etcdctl(&self, arguments: &str) -> Result<String> {
         let (client, endpoint) = self.client_host_and_endpoint()?;
         let tls = self.layout.pki_dir.map_or(
@@ -122,7 +122,7 @@ impl<'a> AdoptingUser<'a> {
         Ok(())
     }
 
-    /// The old client writes, follows the member list, and finds its data.
+    /// Checks that the old client can write, reach every listed member, and read its data.
     pub(super) fn assert_old_client_works(&self) -> Result<()> {
         eventually("the old client writes", || {
             self.etcdctl("put written again").map(|_| true)
@@ -138,8 +138,8 @@ impl<'a> AdoptingUser<'a> {
             let url = self.client_host_and_endpoint()?.1;
             let curl = "curl -sS --cacert /root/ca.crt --cert /root/member.crt --key /root/member.key";
             let login = format!(r#"{curl} {url}/v3/auth/authenticate -d '{{"name":"root","password":"secret"}}'"#);
-            let said = run_on(self.lab, CLIENT_HOST, &login)?;
-            ensure!(said.contains("\"token\""), "the gateway refuses the client: {said}");
+            let output = run_on(self.lab, CLIENT_HOST, &login)?;
+            ensure!(output.contains("\"token\""), "the gateway refuses the client: {output}");
         }
         Ok(())
     }
@@ -172,40 +172,40 @@ impl<'a> AdoptingUser<'a> {
         self.terraform.write_file("main.tf", &text)
     }
 
-    /// Plans until a plan passes, and returns that one.
+    /// Plans and follows the advice of each refusal until a plan passes. Returns that plan.
     pub(super) fn plan_until_accepted(&mut self) -> Result<CommandResult> {
         loop {
             self.write_with_imports()?;
-            let said = self.terraform.run_with_codes("plan", &[])?;
-            if said.warning_codes.contains("certificate-names-dropped") {
-                let tls = format!("{{ extra_names = {} }}", advised_value(&said, "extra_names")?);
+            let output = self.terraform.run_with_codes("plan", &[])?;
+            if output.warning_codes.contains("certificate-names-dropped") {
+                let tls = format!("{{ extra_names = {} }}", advised_value(&output, "extra_names")?);
                 self.configuration.cluster.insert("tls".to_owned(), tls);
             }
-            if said.output.success() {
-                return Ok(said);
+            if output.output.success() {
+                return Ok(output);
             }
-            ensure!(self.refusal_codes.len() < 2, "a third plan was refused: {said}");
+            ensure!(self.refusal_codes.len() < 2, "a third plan was refused: {output}");
             self.refusal_codes
-                .push(Vec::from_iter(said.error_codes.iter().cloned()).join(" "));
-            for code in &said.error_codes {
-                self.follow_advice(code, &said)?;
+                .push(Vec::from_iter(output.error_codes.iter().cloned()).join(" "));
+            for code in &output.error_codes {
+                self.follow_advice(code, &output)?;
                 self.assert_old_client_works()
                     .with_context(|| format!("after the advice of {code}"))?;
             }
         }
     }
 
-    fn follow_advice(&mut self, code: &str, said: &CommandResult) -> Result<()> {
+    fn follow_advice(&mut self, code: &str, output: &CommandResult) -> Result<()> {
         match code {
             "adoption-options-lost" => {
                 self.configuration
                     .member
-                    .insert("config".to_owned(), advised_value(said, "config")?);
+                    .insert("config".to_owned(), advised_value(output, "config")?);
             }
             "adoption-opens-peer-port" => {
                 ensure!(
-                    advised_value(said, "ssh")?.starts_with("{ host = \"203.0.113."),
-                    "{said}"
+                    advised_value(output, "ssh")?.starts_with("{ host = \"203.0.113."),
+                    "{output}"
                 );
                 for server in self.configuration.servers.values_mut() {
                     let public = server.remove("public_address").context("no public address")?;
@@ -214,7 +214,7 @@ impl<'a> AdoptingUser<'a> {
             }
             "adoption-folder-unfit" => {
                 for host in self.member_hosts {
-                    run_on(self.lab, host, &verbatim_lines(said, "chown ")?.join(" && "))?;
+                    run_on(self.lab, host, &verbatim_lines(output, "chown ")?.join(" && "))?;
                     let reads = |user: &str| {
                         let key = format!("{}/member.key", self.layout.pki_dir.unwrap_or_default());
                         self.lab
@@ -231,10 +231,10 @@ impl<'a> AdoptingUser<'a> {
                 self.edit_and_restart_members("s,http://127,https://127,", "/etc/systemd/system/etcd.service")?
             }
             "adoption-access-control" => {
-                let text = said.flat_text();
+                let text = output.flat_text();
                 ensure!(
                     text.contains("1. Give each client") && text.contains("without a password"),
-                    "{said}"
+                    "{output}"
                 );
                 install_certificate(
                     self.lab,
@@ -247,7 +247,7 @@ impl<'a> AdoptingUser<'a> {
                 self.assert_old_client_works()?;
                 self.edit_and_restart_members(r"/^client-transport/a\  client-cert-auth: true", "/etc/etcd/etcd.conf")?;
             }
-            _ => bail!("no way out of {code}: {said}"),
+            _ => bail!("no way out of {code}: {output}"),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A folder that is served over TLS on loopback.
+//! A directory that is served over TLS on loopback.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,20 +12,20 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// The URL and the authority that clients need.
+/// The URL of a running HTTPS file server, and the CA that its clients have to trust.
 pub(super) struct HttpsServer {
-    /// Where it is, with a `/` at the end.
+    /// The server's base URL, with a `/` at the end.
     pub url: String,
-    /// A file with the authority that signed its certificate.
+    /// The file with the CA certificate that signed the server's certificate.
     pub ca_file: PathBuf,
 }
 
-/// Serves files until this process ends. `authority` is written.
-pub(super) fn serve(folder: &Path, authority: &Path) -> Result<HttpsServer> {
+/// Serves the files of a directory until this process ends. Writes the server's CA certificate to the second path.
+pub(super) fn serve(dir: &Path, ca: &Path) -> Result<HttpsServer> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
-    fs::write(authority, issuer.pem())?;
+    fs::write(ca, issuer.pem())?;
     let key = KeyPair::generate()?;
     let certificate = CertificateParams::new(vec!["localhost".to_owned()])?.signed_by(&key, &issuer)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -36,24 +36,24 @@ pub(super) fn serve(folder: &Path, authority: &Path) -> Result<HttpsServer> {
             vec![certificate.der().clone()],
             PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der())),
         )?;
-    let (config, folder) = (Arc::new(config), folder.to_owned());
+    let (config, dir) = (Arc::new(config), dir.to_owned());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
     std::thread::spawn(move || {
         for connection in listener.incoming().flatten() {
-            let (config, folder) = (Arc::clone(&config), folder.clone());
+            let (config, dir) = (Arc::clone(&config), dir.clone());
             // A client that hangs up has what it wanted.
-            std::thread::spawn(move || handle_request(connection, config, &folder).ok());
+            std::thread::spawn(move || handle_request(connection, config, &dir).ok());
         }
     });
     Ok(HttpsServer {
         url: format!("https://localhost:{port}/"),
-        ca_file: authority.to_owned(),
+        ca_file: ca.to_owned(),
     })
 }
 
-/// One request for one file. A registry's answers are files without an extension.
-fn handle_request(connection: TcpStream, config: Arc<ServerConfig>, folder: &Path) -> Result<()> {
+/// Serves one request for one file. A registry's responses are files without an extension.
+fn handle_request(connection: TcpStream, config: Arc<ServerConfig>, dir: &Path) -> Result<()> {
     connection.set_read_timeout(Some(Duration::from_secs(30)))?;
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, connection));
     let mut request = String::new();
@@ -63,7 +63,7 @@ fn handle_request(connection: TcpStream, config: Arc<ServerConfig>, folder: &Pat
         header.clear();
     }
     let path = request.split(' ').nth(1).context("no path")?;
-    let (status, body) = match fs::read(folder.join(path.trim_start_matches('/'))) {
+    let (status, body) = match fs::read(dir.join(path.trim_start_matches('/'))) {
         Ok(body) => ("200 OK", body),
         Err(_) => ("404 Not Found", Vec::new()),
     };

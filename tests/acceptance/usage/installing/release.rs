@@ -1,4 +1,4 @@
-//! A release as `.release/build` makes it, and the answers of a registry that has it.
+//! A release as `.release/build` makes it, and the responses of a registry that has it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::harness::terraform::PROVIDER_BINARY;
 use crate::harness::user::stdout_of;
 
-/// The platforms of a release that the tests make. The program of this machine's is real, the others are a line of text.
+/// The platforms of a release that the tests make. Only the binary for this machine is real; the others are a line of
+/// text.
 const PLATFORMS: [&str; 5] = [
     "darwin_amd64",
     "darwin_arm64",
@@ -23,7 +24,7 @@ const PLATFORMS: [&str; 5] = [
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PROVIDER_NAME: &str = "terraform-provider-etcd";
 
-/// This machine, as releases name it.
+/// This machine's platform, as releases name it.
 pub(super) fn local_platform() -> &'static str {
     match std::env::consts::ARCH {
         "aarch64" => "linux_arm64",
@@ -38,7 +39,7 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// A new key.
+    /// Generates a signing key in a new keyring at `home`.
     pub(super) fn new(home: PathBuf) -> Result<Self> {
         fs::create_dir_all(&home)?;
         stdout_of(Command::new("chmod").arg("700").arg(&home))?;
@@ -62,7 +63,7 @@ impl Signer {
         Ok(signer)
     }
 
-    /// The end of its fingerprint, as Terraform shows it.
+    /// The key's ID as Terraform shows it: the end of its fingerprint.
     pub(super) fn key_id(&self) -> &str {
         &self.fingerprint[24..]
     }
@@ -83,7 +84,7 @@ impl Signer {
 }
 
 impl Drop for Signer {
-    /// gpg has started an agent for the keyring.
+    /// Stops the agent that gpg has started for the keyring.
     fn drop(&mut self) {
         let mut end = Command::new("gpgconf");
         end.arg("--homedir")
@@ -94,7 +95,8 @@ impl Drop for Signer {
     }
 }
 
-/// Makes a release of the provider that the tests were built with. `RELEASE` names one that is there, which is signed by this key then.
+/// Builds a signed release of the tested provider in `out`. If `RELEASE` names an existing release, copies and signs
+/// that one.
 pub(super) fn build_release(out: &Path, signer: &Signer) -> Result<()> {
     if let Some(release) = std::env::var_os("RELEASE") {
         fs::create_dir_all(out)?;
@@ -133,7 +135,7 @@ pub(super) fn build_release(out: &Path, signer: &Signer) -> Result<()> {
     stdout_of(&mut build).map(drop)
 }
 
-/// The sums of a release's archives by their platforms.
+/// The checksums of a release's archives, by platform.
 pub(super) fn archive_checksums(release: &Path) -> Result<BTreeMap<String, String>> {
     let text = fs::read_to_string(release.join(format!("{PROVIDER_NAME}_{VERSION}_SHA256SUMS")))?;
     let lines = text.lines().filter_map(|line| {
@@ -146,7 +148,8 @@ pub(super) fn archive_checksums(release: &Path) -> Result<BTreeMap<String, Strin
     Ok(lines.collect())
 }
 
-/// Writes what a registry answers about the release in `root/files`, as files below `root/v1/providers`. `url` is where `root` is served.
+/// Writes a registry's responses about the release in `root/files`, as files below `root/v1/providers`. `url` is where
+/// `root` is served.
 pub(super) fn publish(root: &Path, url: &str, signer: &Signer) -> Result<()> {
     let files = root.join("files");
     let manifest = fs::read_to_string(files.join(format!("{PROVIDER_NAME}_{VERSION}_manifest.json")))?;
@@ -175,9 +178,9 @@ pub(super) fn publish(root: &Path, url: &str, signer: &Signer) -> Result<()> {
                 "source_url": null,
             }]},
         });
-        let answer = provider.join(format!("{VERSION}/download/{os}"));
-        fs::create_dir_all(&answer)?;
-        fs::write(answer.join(arch), package.to_string())?;
+        let response = provider.join(format!("{VERSION}/download/{os}"));
+        fs::create_dir_all(&response)?;
+        fs::write(response.join(arch), package.to_string())?;
     }
     let versions = json!({"versions": [{"version": VERSION, "protocols": protocols, "platforms": platforms}]});
     Ok(fs::write(provider.join("versions"), versions.to_string())?)

@@ -1,4 +1,5 @@
-//! Keeps the preflight's listeners alive. Each ends by itself 45 s after its last renewal, so a run that is killed leaves none on a member's port.
+//! Keeps the preflight's listeners alive. Each ends by itself 45 s after its last renewal, so a run that is killed
+//! leaves none on a member's port.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -7,10 +8,11 @@ use tokio::task::JoinSet;
 
 use crate::host::{Host, Script};
 
-/// Most preflights are over before the first renewal. A slow server has the rest of the listener's life for each.
+/// The time between two renewals of a listener. Most preflights end before the first one. A slow server has the rest of
+/// the listener's lifetime to complete each.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The renewals end when this is dropped.
+/// The background tasks that keep the preflight's listeners alive. Dropping this stops them.
 #[derive(Default)]
 pub(super) struct ListenerRenewals(Mutex<JoinSet<()>>);
 

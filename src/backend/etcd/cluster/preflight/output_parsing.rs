@@ -1,4 +1,5 @@
-//! Gives the parsers in `membership` the output of a script, and the rules of `topology` for numbers and failed connections.
+//! Adapts a script's output for the preflight parsers in `membership`, with the rules of `topology` for numbers and
+//! failed connections.
 
 use super::DIAL_TIMEOUT_SECS;
 use crate::core::membership::preflight::ProbeOutput;
@@ -30,13 +31,13 @@ impl ProbeOutput for Output {
     }
 }
 
-pub(super) fn to_connect_attempt(dialled: &DialResult) -> ConnectAttempt {
-    match dialled {
-        DialResult::Open(_) => ConnectAttempt::Open(dialled.shortest_round_trip_ms()),
-        DialResult::Refused => ConnectAttempt::Refused(dialled.to_string()),
-        DialResult::NoDialTool => ConnectAttempt::NotTested(dialled.to_string()),
+pub(super) fn to_connect_attempt(dialed: &DialResult) -> ConnectAttempt {
+    match dialed {
+        DialResult::Open(_) => ConnectAttempt::Open(dialed.shortest_round_trip_ms()),
+        DialResult::Refused => ConnectAttempt::Refused(dialed.to_string()),
+        DialResult::NoDialTool => ConnectAttempt::NotTested(dialed.to_string()),
         DialResult::TimedOut(_) | DialResult::NoRoute | DialResult::Failed(_) => {
-            ConnectAttempt::Failed(dialled.to_string())
+            ConnectAttempt::Failed(dialed.to_string())
         }
     }
 }

@@ -44,11 +44,11 @@ fn a_failed_probe_has_a_reason() {
 
 #[test]
 fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let data = folder.path().join("not/there/yet");
+    let dir = tempfile::tempdir().expect("a folder");
+    let data = dir.path().join("not/there/yet");
     // Another user's: root measures none of its own below /tmp, where everybody can write.
     if rustix::process::geteuid().is_root() {
-        std::os::unix::fs::chown(folder.path(), Some(65534), Some(65534)).expect("root may");
+        std::os::unix::fs::chown(dir.path(), Some(65534), Some(65534)).expect("root may");
     }
     for shell in test_shells() {
         let text = format!(
@@ -63,7 +63,7 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
             .output()
             .expect("it runs");
         let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-        let place = format!("disk={}\n", folder.path().display());
+        let place = format!("disk={}\n", dir.path().display());
         assert!(
             ran.status.success() && said.starts_with(&place),
             "{shell:?}: {said} {ran:?}"
@@ -84,11 +84,12 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
                 count.parse::<u32>().expect("a count")
             });
         assert!(writes.sum::<u32>() >= 5, "{shell:?}: {said}");
-        assert_eq!(std::fs::read_dir(folder.path()).expect("readable").count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("readable").count(), 0);
     }
 }
 
-/// Answers one connection as a server does, or as a stranger; the port.
+/// Serves one connection with the shell script that `text` renders, which acts as a preflight listener or as an
+/// unrelated program. Returns the port.
 fn spawn_responder(text: impl Fn(u16) -> String) -> u16 {
     spawn_responder_on(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
 }
@@ -114,7 +115,7 @@ fn responder_script_for(name: &'static str) -> impl Fn(u16) -> String {
     move |port| format!("PREFLIGHT_NONCE=n1 {}", network::responder_script(name, port))
 }
 
-/// Others can connect to the port too. They get nothing without the word, and little with it.
+/// Anyone can connect to the listener's port. It sends nothing without the nonce, and only a limited amount with it.
 #[test]
 fn the_listener_needs_the_nonce_and_limits_its_response() {
     use std::io::{Read as _, Write as _};
@@ -214,9 +215,9 @@ fn a_probe_reads_only_its_own_socket() {
 
 #[test]
 fn a_restarting_member_is_not_reported_as_a_closed_port() {
-    let plain = |dialled: DialResult, machine: Option<&str>| {
+    let plain = |dialed: DialResult, machine: Option<&str>| {
         let mut pair = dialed_pair("b1", DialOutcome::UnknownServiceResponded);
-        let attempt = Some(output_parsing::to_connect_attempt(&dialled));
+        let attempt = Some(output_parsing::to_connect_attempt(&dialed));
         network::record_dial_outcome(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
         pair.outcome
     };

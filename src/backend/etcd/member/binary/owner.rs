@@ -1,4 +1,5 @@
-//! Tells the provider's programs from the user's, which may be in the same folder. Only the provider's are ever replaced or deleted.
+//! Distinguishes the provider's binaries from the user's, which may be in the same directory. Only the provider's are
+//! ever replaced or deleted.
 
 use super::{BinaryError, local_binaries};
 use crate::backend::etcd::member::model::{BinaryModel, MemberModel};
@@ -9,7 +10,7 @@ use crate::host::{Fragment, Host, Script};
 
 const FIND_USER_FILES_SCRIPT: Fragment = Fragment::commands(include_str!("not_ours.sh"), &[BINARIES_FUNCTIONS]);
 
-/// The programs that a member's state says were uploaded.
+/// The binaries that the provider uploaded, according to a member's state.
 #[derive(Clone, Debug)]
 pub(crate) struct UploadedBinaries {
     version: String,
@@ -17,7 +18,8 @@ pub(crate) struct UploadedBinaries {
 }
 
 impl UploadedBinaries {
-    /// `local` is the member's `binary.upload`. If that is gone, only etcd itself is known to have come from there.
+    /// Lists the binaries that were uploaded from `local`, the member's `binary.upload`. If that path no longer exists,
+    /// only `etcd` itself is known to have come from there.
     pub(crate) fn new(version: &str, local: &str) -> Self {
         let names = local_binaries(local).map(|files| files.into_iter().map(|(_, name)| name).collect());
         Self {
@@ -35,7 +37,8 @@ impl UploadedBinaries {
     }
 }
 
-/// Brings the marks up to date, before the member's unit is changed or removed. The script needs [`FUNCTIONS`].
+/// Extends a script so that it updates the markers that say which binaries the provider owns. This must run before the
+/// member's unit is changed or removed. The script needs [`BINARIES_FUNCTIONS`].
 pub(in crate::backend::etcd::member) fn add_ownership_marker_steps(
     mut script: Script,
     member: &MemberModel,
@@ -50,7 +53,8 @@ pub(in crate::backend::etcd::member) fn add_ownership_marker_steps(
     }
 }
 
-/// The same for a member that leaves: its model is its state.
+/// Like [`add_ownership_marker_steps`], for a member that is being removed. Its model is its state, so it also tells
+/// what was uploaded.
 pub(in crate::backend::etcd::member) fn add_markers_before_removal(script: Script, member: &MemberModel) -> Script {
     let Some(BinaryModel { upload, .. }) = &member.binary else {
         return script;
@@ -61,21 +65,25 @@ pub(in crate::backend::etcd::member) fn add_markers_before_removal(script: Scrip
     add_ownership_marker_steps(script, member, before.as_ref())
 }
 
-/// Refuses to bring programs to a folder where that would destroy a file of the user's. `uploads` has the name and checksum of each program that is
-/// to be uploaded. Without any, an archive replaces the whole folder.
+/// Refuses to install binaries into a directory if that would destroy a file of the user's. `uploads` has the name and
+/// checksum of each binary that is to be uploaded. If it is empty, an archive replaces the whole directory.
 ///
 /// # Errors
+///
 /// [`BinaryError::WouldOverwriteUserFile`], or if the script fails.
 pub(super) async fn check_no_user_file_is_replaced(
     host: &Host,
     member: &MemberModel,
     before: Option<&UploadedBinaries>,
-    folder: &ServerPath,
+    dir: &ServerPath,
     uploads: &[(&str, &str)],
 ) -> Result<(), BinaryError> {
-    let uploads: Vec<String> = uploads.iter().map(|(name, sum)| format!("{name}:{sum}")).collect();
+    let uploads: Vec<String> = uploads
+        .iter()
+        .map(|(name, checksum)| format!("{name}:{checksum}"))
+        .collect();
     let script = Script::new("looking for the user's files among the binaries")
-        .set("folder", folder.as_str())
+        .set("folder", dir.as_str())
         .set("uploads", uploads.join(" "))
         .include(BINARIES_FUNCTIONS);
     let script = add_ownership_marker_steps(script, member, before).include(FIND_USER_FILES_SCRIPT);
@@ -83,7 +91,7 @@ pub(super) async fn check_no_user_file_is_replaced(
         None => Ok(()),
         Some(name) => Err(BinaryError::WouldOverwriteUserFile {
             server: member.server.clone(),
-            dir: folder.to_string(),
+            dir: dir.to_string(),
             file_name: crate::host::remote_text::sanitize_name(name),
         }),
     }

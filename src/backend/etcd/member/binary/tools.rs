@@ -1,10 +1,11 @@
-//! The programs with which a server downloads etcd.
+//! The tools that a server needs to download etcd.
 
 use crate::etcd::layout::{Layout, binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;
 use crate::host::{Host, RunError, Script};
 
-/// The programs that the server needs for this version, and lacks. `created`: the member, if the apply creates or replaces it.
+/// Returns the tools that the server lacks and needs to download this version of etcd. `created` is the member's layout
+/// if the apply creates or replaces the member.
 pub(crate) async fn missing_download_tools(
     host: &Host,
     version: &Version,

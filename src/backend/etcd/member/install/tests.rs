@@ -1,4 +1,5 @@
-//! Files that a member's user plants in its data directory must not trick root. These tests need root, to act as other users.
+//! Files that a member's user plants in its data directory must not trick root. These tests need root, to act as other
+//! users.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown, lchown, symlink};
@@ -11,7 +12,7 @@ use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS};
 
 const UNPRIVILEGED_UID: Option<u32> = Some(65534);
 
-/// A data directory of another user's, below a folder of root's that everybody may pass through.
+/// A data directory that belongs to an unprivileged user, inside a directory of root's that all users may traverse.
 struct UserOwnedDataDir {
     temp_dir: tempfile::TempDir,
 }
@@ -91,7 +92,8 @@ fn reading_the_wal_follows_no_symlink_and_opens_no_pipe() {
 const RESTORE_VARIABLES: &str =
     "name=a1 peer_url=https://a1:2380 initial_cluster=a1=https://a1:2380 token=the-token bump=";
 
-/// The tool is the attacker's, or the folder is swapped while it works: the token goes where that user may write, and nowhere else.
+/// If the restore tool is the attacker's, or the directory is swapped while it runs, the token is written only where
+/// that user may write anyway.
 #[test]
 fn root_writes_no_token_through_a_swapped_directory() {
     let Some(taken) = UserOwnedDataDir::new() else { return };
@@ -120,7 +122,7 @@ fn root_writes_no_token_through_a_swapped_directory() {
     );
 }
 
-/// A folder, or a link to one, is already where the data is to go.
+/// Covers a directory, or a symlink to one, that already exists where the restored data is to go.
 #[test]
 fn restored_data_is_moved_only_to_its_exact_path() {
     let Some(taken) = UserOwnedDataDir::new() else { return };

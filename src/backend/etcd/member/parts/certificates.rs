@@ -56,7 +56,8 @@ impl MemberPart for CertificatesPart {
         })
     }
 
-    /// etcd reads its own certificates at each handshake, but those of the CAs only when it starts.
+    /// Restarts the member only if a CA certificate differs: etcd reads its own certificates at each handshake, but
+    /// those of the CAs only when it starts.
     fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
         (kind == DriftKind::CaCertificateDiffers).then_some(RestartReason::TrustedCas)
     }
@@ -72,14 +73,16 @@ impl MemberPart for CertificatesPart {
     }
 }
 
-/// Decides which certificates a member needs, and issues them. Peers dial it at its name, and at `hosts`.
+/// Returns the member's desired certificate files, and issues the certificates that are missing or due. The peer
+/// certificate is valid for the member's name and for `hosts`.
 ///
 /// # Errors
-/// If one has to be issued and the authority's key is not there.
+///
+/// If a certificate has to be issued and the CA's key is missing.
 pub(in crate::backend::etcd::member) fn issue_certificates(
     decoded: &DecodedMember,
     keys: &CaKeys,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, DesiredFilesError> {
     let DecodedMember {
@@ -88,13 +91,13 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
         layout,
         version,
     } = decoded;
-    let Some(authorities) = &member.cluster.certificate_authorities else {
+    let Some(cas) = &member.cluster.certificate_authorities else {
         return Ok(CertificateFiles::default());
     };
     let now = clock::now();
     let mut certificates = CertificateFiles::default();
-    for (file, certificate) in ca_files(authorities) {
-        let before = seen.certificates.get(file);
+    for (file, certificate) in ca_files(cas) {
+        let before = observed.certificates.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
         certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
         certificates
@@ -102,14 +105,14 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
             .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in desired_leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.attribute_key, leaf.file_stem, leaf.issuing_ca(authorities));
+        let (kind, file, authority) = (leaf.attribute_key, leaf.file_stem, leaf.issuing_ca(cas));
         let ca = || match leaf.uses_client_ca() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
         };
-        // Another lifetime is no reason to fail where the authority's key is missing.
+        // A different lifetime is no reason to fail if the CA's key is missing.
         let lasts_otherwise = || {
-            let both = seen
+            let both = observed
                 .certificates
                 .get(file)
                 .and_then(|pem| parse(pem).ok())
@@ -122,16 +125,16 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
             true => Duration::ZERO,
             false => member.renewal_window(),
         };
-        if let Ok(end) = leaf.expiry_or_drift(layout, authority, seen, now, window)?
+        if let Ok(end) = leaf.expiry_or_drift(layout, authority, observed, now, window)?
             && !lasts_otherwise()
         {
             certificates.expiry_by_kind.insert(kind, end);
-            let there = seen.certificates.get(file).cloned();
+            let there = observed.certificates.get(file).cloned();
             certificates.leaf_pems.extend(there.map(|pem| (file.to_owned(), pem)));
             continue;
         }
         let issued = ca()?.issue(&leaf.request, now)?;
-        let ended = seen.certificates.get(file).and_then(|pem| parse(pem).ok());
+        let ended = observed.certificates.get(file).and_then(|pem| parse(pem).ok());
         let ended = ended.is_some_and(|there| there.not_after <= now);
         certificates
             .expiry_by_kind
@@ -154,14 +157,14 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
 }
 
 /// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
-fn detect_certificate_drift(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Drift {
+fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Drift {
     let DecodedMember {
         member,
         topology,
         layout,
         version,
     } = decoded;
-    let (Some(authorities), Ok(leaves)) = (
+    let (Some(cas), Ok(leaves)) = (
         &member.cluster.certificate_authorities,
         desired_leaves(member, topology, version, &[]),
     ) else {
@@ -169,8 +172,8 @@ fn detect_certificate_drift(decoded: &DecodedMember, seen: &ObservedMemberServer
     };
     let now = clock::now();
     let mut found = Drift::default();
-    for (file, certificate) in ca_files(authorities) {
-        let kind = match seen.certificates.get(file) {
+    for (file, certificate) in ca_files(cas) {
+        let kind = match observed.certificates.get(file) {
             None => DriftKind::CertificateMissing,
             Some(before) if before.as_str() != certificate => DriftKind::CaCertificateDiffers,
             Some(_) => continue,
@@ -178,26 +181,25 @@ fn detect_certificate_drift(decoded: &DecodedMember, seen: &ObservedMemberServer
         found.insert(pki_path(layout, &format!("{file}.crt")), kind);
     }
     for leaf in leaves {
-        let authority = leaf.issuing_ca(authorities);
-        if let Ok(Err((path, difference))) = leaf.expiry_or_drift(layout, authority, seen, now, member.renewal_window())
-        {
+        let ca = leaf.issuing_ca(cas);
+        if let Ok(Err((path, difference))) = leaf.expiry_or_drift(layout, ca, observed, now, member.renewal_window()) {
             found.insert(path, difference);
         }
     }
     found
 }
 
-fn ca_files(authorities: &ClusterCas) -> [(&'static str, &str); 2] {
+fn ca_files(cas: &ClusterCas) -> [(&'static str, &str); 2] {
     [
-        ("peer-ca", authorities.peer.trusted_pem()),
-        ("client-ca", authorities.client.trusted_pem()),
+        ("peer-ca", cas.peer.trusted_pem()),
+        ("client-ca", cas.client.trusted_pem()),
     ]
 }
 
 struct DesiredLeaf {
-    /// Its name in `certificate_expiry`.
+    /// The certificate's key in the attribute `certificate_expiry`.
     attribute_key: &'static str,
-    /// Its file, without ending.
+    /// The certificate's file name, without extension.
     file_stem: &'static str,
     mode: u32,
     request: LeafRequest,
@@ -238,7 +240,7 @@ fn desired_leaves(
             LeafRequest::for_serving_clients(server, domain)
                 .with_extra_hosts(&member.cluster.extra_certificate_names()),
         ),
-        // Only root on the server can read it. A refresh or a delete borrows it, since they have no keys of authorities.
+        // Only root on the server can read it. A refresh or a delete borrows it, since they have no CA keys.
         DesiredLeaf {
             mode: 0o600,
             ..leaf(
@@ -250,18 +252,19 @@ fn desired_leaves(
     ])
 }
 
-/// The desired fields and the issuer of each of a member's certificates.
+/// Returns the desired fields and the issuer's certificate for each of a member's certificates.
 ///
 /// # Errors
-/// If its server is not one of the cluster's.
+///
+/// If the member's server is not in the cluster.
 pub(crate) fn leaf_requests_with_issuers(
     member: &MemberModel,
     topology: &Topology,
     version: &Version,
 ) -> Result<Vec<(LeafRequest, Option<String>)>, ViewError> {
-    let authorities = member.cluster.certificate_authorities.as_ref();
+    let cas = member.cluster.certificate_authorities.as_ref();
     let leaves = desired_leaves(member, topology, version, &[])?.into_iter();
-    let certificate = |leaf: &DesiredLeaf| authorities.map(|all| leaf.issuing_ca(all).certificate.clone());
+    let certificate = |leaf: &DesiredLeaf| cas.map(|all| leaf.issuing_ca(all).certificate.clone());
     Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
 }
 
@@ -270,32 +273,29 @@ impl DesiredLeaf {
         [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.attribute_key)
     }
 
-    fn issuing_ca<'a>(&self, authorities: &'a ClusterCas) -> &'a CaModel {
-        if self.uses_client_ca() {
-            &authorities.client
-        } else {
-            &authorities.peer
-        }
+    fn issuing_ca<'a>(&self, cas: &'a ClusterCas) -> &'a CaModel {
+        if self.uses_client_ca() { &cas.client } else { &cas.peer }
     }
 
-    /// When the certificate on the server ends; or, if it has to be issued, its file and why.
+    /// Returns when this certificate on the server expires, or, if it has to be issued, the path of its file and the
+    /// reason.
     fn expiry_or_drift(
         &self,
         layout: &Layout,
-        authority: &CaModel,
-        seen: &ObservedMemberServer,
+        ca: &CaModel,
+        observed: &ObservedMemberServer,
         now: OffsetDateTime,
         window: Duration,
     ) -> Result<Result<OffsetDateTime, (String, DriftEntry)>, CertificateError> {
-        let trusted = parse(&authority.certificate)?;
+        let trusted = parse(&ca.certificate)?;
         let (key, certificate) = (
             pki_path(layout, &format!("{}.key", self.file_stem)),
             pki_path(layout, &format!("{}.crt", self.file_stem)),
         );
-        let Some(pem) = seen.certificates.get(self.file_stem) else {
+        let Some(pem) = observed.certificates.get(self.file_stem) else {
             return Ok(Err((certificate, DriftKind::CertificateMissing.into())));
         };
-        if !seen.file_checksums.contains_key(&key) {
+        if !observed.file_checksums.contains_key(&key) {
             return Ok(Err((key, DriftKind::CertificateMissing.into())));
         }
         let Ok(info) = parse(pem) else {

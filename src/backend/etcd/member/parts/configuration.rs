@@ -37,7 +37,7 @@ impl MemberPart for ConfigurationPart {
         vec![layout.config_file().to_string()]
     }
 
-    /// A refresh shows the file in the attribute `configuration`.
+    /// Compares the file only in an apply. A refresh shows it in the attribute `configuration` instead.
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         if on.apply_inputs.is_none() {
             return Ok(PartDifferences::default());
@@ -63,7 +63,7 @@ impl MemberPart for ConfigurationPart {
         config_restart_reason(before, after)
     }
 
-    /// The file says where the data is.
+    /// The configuration files are removed after the data, since they say where the data is.
     fn removal_command(&self) -> Option<RemovalCommand> {
         Some(RemovalCommand::AfterDataRemoval(
             r#"remove_files "$etc/etcd.yaml" "$etc/joining.yaml" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml""#,
@@ -75,24 +75,26 @@ fn config_restart_reason(before: &str, after: &str) -> Option<RestartReason> {
     needs_restart::is_restart_needed(before, after).then_some(RestartReason::Configuration)
 }
 
-/// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
+/// The auto-compaction options for a cluster that was bootstrapped empty, unless the user sets one of them. Without
+/// compaction, every cluster fills its quota.
 pub(crate) const DEFAULT_COMPACTION_OPTIONS: [(&str, &str); 2] = [
     ("auto-compaction-mode", "periodic"),
     ("auto-compaction-retention", "8h"),
 ];
 
-/// The two configuration files: one for normal starts, and one for founding.
+/// A member's two configuration files: one for normal starts, and one for the bootstrap.
 pub(crate) struct RenderedConfigs {
-    /// With the asymmetric `initial-cluster`, and `existing`.
+    /// The file for normal starts, with this server's own `initial-cluster` and the cluster state `existing`.
     pub normal: String,
-    /// With the names, and `new`.
+    /// The file for the bootstrap, with the members' names in `initial-cluster` and the cluster state `new`.
     pub bootstrap: String,
 }
 
-/// Renders the configuration of a member.
+/// Renders a member's configuration files.
 ///
 /// # Errors
-/// If etcd would not start with it.
+///
+/// If etcd would not start with them.
 pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs, DesiredFilesError> {
     let DecodedMember {
         member,
@@ -136,10 +138,10 @@ fn normal_config(
             .entry(GRPC_GATEWAY_OPTION.into())
             .or_insert_with(|| "true".into());
     }
-    if let Some(wanted) = member.metrics {
+    if let Some(desired) = member.metrics {
         extra_options.insert(
             METRICS_OPTION.into(),
-            format!("http://{}", wanted.listen_address(server)),
+            format!("http://{}", desired.listen_address(server)),
         );
     }
     Ok(MemberConfig {
@@ -180,10 +182,11 @@ fn normal_config(
     })
 }
 
-/// The configuration that a joining member starts with once: etcd wants exactly the members that there are. It asks them
-/// for the member list at these URLs, so they are by name: certificates for peers hold no addresses.
+/// Renders the configuration for a joining member's first start, in which etcd needs exactly the current members. etcd
+/// fetches the member list from these URLs, so they use names: peer certificates contain no addresses.
 ///
 /// # Errors
+///
 /// If etcd would not start with it.
 pub(in crate::backend::etcd::member) fn join_config_file(
     decoded: &DecodedMember,
@@ -222,7 +225,8 @@ fn listen_url(topology: &Topology, address: IpAddr, port: u16) -> String {
     }
 }
 
-/// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
+/// Returns the addresses on which a member listens for clients: its address for peers, and loopback. Without TLS it
+/// never listens on a public address.
 pub(crate) fn client_listen_addresses(server: &Server, tls: bool) -> Vec<IpAddr> {
     if server.public_address.is_some() && tls {
         vec![server.wildcard_address()]

@@ -1,4 +1,5 @@
-//! The etcd binary, and the process that runs it. [`crate::backend::etcd::member::binary`] brings the binary to the server.
+//! The etcd binary, and the process that runs it. [`crate::backend::etcd::member::binary`] installs the binary on the
+//! server.
 
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind, PROCESS_DRIFT_KEY};
@@ -17,8 +18,8 @@ impl MemberPart for BinaryPart {
     }
 
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let (DecodedMember { member, version, .. }, seen) = (on.decoded, on.observed);
-        let executable = binary::executable_path(member, version, seen)?;
+        let (DecodedMember { member, version, .. }, observed) = (on.decoded, on.observed);
+        let executable = binary::executable_path(member, version, observed)?;
         let Some(apply) = on.apply_inputs else {
             return Ok(PartDifferences::from_drift(detect_binary_drift(
                 on,
@@ -26,14 +27,14 @@ impl MemberPart for BinaryPart {
             )));
         };
         // An apply compares with the planned binary, where a refresh has the one of the state.
-        let other_version = seen
+        let other_version = observed
             .running_version
             .as_ref()
             .is_some_and(|runs| *runs != version.to_string());
-        let other_binary = seen.unexpected_executable(executable.as_str()).is_some()
-            || apply.expected_binary.running_binary_differs(seen);
+        let other_binary = observed.unexpected_executable(executable.as_str()).is_some()
+            || apply.expected_binary.running_binary_differs(observed);
         Ok(PartDifferences {
-            needs_install_steps: apply.expected_binary.needs_install(version, seen),
+            needs_install_steps: apply.expected_binary.needs_install(version, observed),
             restart_reason: (other_version.then_some(RestartReason::Version))
                 .or(other_binary.then_some(RestartReason::RunningBinaryDiffers)),
             ..PartDifferences::default()

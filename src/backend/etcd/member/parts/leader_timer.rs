@@ -15,7 +15,7 @@ use crate::etcd::reconnect::HAS_SS_FUNCTION;
 use crate::fleet::scripts::LEADER_TIMER_FUNCTION;
 use crate::host::{Host, RunError, Script};
 
-/// The key of a timer that does nothing, in `drift`.
+/// The key in the attribute `drift` for a leader timer that is stopped or not enabled.
 const TIMER_DRIFT_KEY: &str = "leader timer";
 
 pub(super) struct LeaderTimerPart;
@@ -54,14 +54,16 @@ impl MemberPart for LeaderTimerPart {
     }
 }
 
-/// The programs that the timer needs and a server lacks. The timer is installed anyway, and begins to work once they are there.
+/// Which of the leader timer's tools a server lacks. The timer is installed anyway, and begins to work once they are
+/// there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MissingTimerTools {
     pub lacks_ss: bool,
     pub lacks_etcdctl: bool,
 }
 
-/// Looks for the timer's programs on a server without an observation of its member. `host_path` is that of `binary`, or empty.
+/// Checks which of the leader timer's tools a server lacks, without observing its member. `host_path` is
+/// `binary.host_path`, or empty.
 pub(crate) async fn missing_tools(host: &Host, host_path: &str) -> Result<MissingTimerTools, RunError> {
     let script = Script::new("looking for the programs of the leader timer")
         .set("binary", host_path)
@@ -90,26 +92,27 @@ fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFil
     Some(files.collect())
 }
 
-/// How the server differs from what is wanted, by file or part.
-fn detect_timer_drift(member: &MemberModel, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
+/// Returns how the leader timer on the server differs from the desired one, by file or part.
+fn detect_timer_drift(member: &MemberModel, layout: &Layout, observed: &ObservedMemberServer) -> Drift {
     let mut found = Drift::default();
     let Some(files) = desired_files(member, layout) else {
         for path in file_paths(layout)
             .iter()
-            .filter(|path| seen.file_checksums.contains_key(*path))
+            .filter(|path| observed.file_checksums.contains_key(*path))
         {
             found.insert(path, DriftKind::ShouldNotExist);
         }
         return found;
     };
-    found.extend(file::detect_file_drift(&files, seen));
-    if let Some(kind) = seen.leader_timer_drift {
+    found.extend(file::detect_file_drift(&files, observed));
+    if let Some(kind) = observed.leader_timer_drift {
         found.insert(TIMER_DRIFT_KEY, kind);
     }
     found
 }
 
-/// Brings it into place, or takes it away. The old one goes first, since a run that is under way has the old list of servers.
+/// Extends a script so that it installs or removes the leader timer. The old timer is always removed first, since a run
+/// of it in progress has the old list of servers.
 fn add_timer_steps(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     let script = script
         .set("cluster", layout.cluster().as_str())

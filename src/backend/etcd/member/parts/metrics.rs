@@ -1,4 +1,4 @@
-//! The member's file for the node exporter. It is there if the member has `metrics`.
+//! The member's text file for the Prometheus node exporter. It exists if the member has `metrics`.
 
 use super::RemovalCommand;
 use super::revocations::CERTIFICATE_FILE_STEMS;
@@ -25,9 +25,9 @@ impl MemberPart for MetricsPart {
     }
 
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let wanted = desired_metrics_file(on);
-        let mut found = PartDifferences::from_drift(file::detect_file_drift(wanted.as_slice(), on.observed));
-        found.needs_install_steps |= wanted.is_none()
+        let desired = desired_metrics_file(on);
+        let mut found = PartDifferences::from_drift(file::detect_file_drift(desired.as_slice(), on.observed));
+        found.needs_install_steps |= desired.is_none()
             && on
                 .observed
                 .file_checksums
@@ -35,7 +35,7 @@ impl MemberPart for MetricsPart {
         Ok(found)
     }
 
-    /// Writes the file, or removes all of the cluster's files there.
+    /// Writes the member's metrics file, or without `metrics` removes all of the cluster's files from that directory.
     fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
         let layout = &on.decoded.layout;
         let script = script
@@ -57,7 +57,8 @@ impl MemberPart for MetricsPart {
     }
 }
 
-/// An apply has the certificates that it is about to write.
+/// Returns the member's file for the node exporter, or `None` without `metrics`. In an apply, its expiry times are
+/// those of the certificates that are about to be written.
 fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
     let DecodedMember { member, layout, .. } = on.decoded;
     let certificates = on

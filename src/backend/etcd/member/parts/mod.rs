@@ -1,5 +1,5 @@
-//! What a member has on its server, one part in each file. A refresh, a plan, an apply and a removal all go through [`MEMBER_PARTS`], so they agree on what
-//! differs, and on what restarts the member.
+//! The parts that a member has on its server, one in each file. A refresh, a plan, an apply and a removal all go
+//! through [`MEMBER_PARTS`], so they agree on what differs, and on what restarts the member.
 
 mod bootstrap;
 pub(crate) mod certificates;
@@ -30,8 +30,9 @@ use crate::etcd::restore::snapshot_upload_dir;
 use crate::fleet::scripts::REMOVE_MEMBER_FUNCTIONS;
 use crate::host::Script;
 
-/// In the order of their writes, which decides what a power cut leaves. An apply first writes the [`PartDifferences::files`] of all parts, and then has
-/// each [`InstallStage`] write. So the configuration and the guard are on the disk before the certificates, and a timer starts only after those.
+/// All parts of a member, in the order of their writes, which decides what a power cut leaves. An apply first writes
+/// the [`PartDifferences::files`] of all parts, and then runs the steps of each [`InstallStage`]. So the configuration
+/// and the guard are on the disk before the certificates, and a timer starts only after those.
 pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
     &etcd_binary::BinaryPart,
     &configuration::ConfigurationPart,
@@ -47,30 +48,32 @@ pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
     &reconnect::ReconnectServicePart,
 ];
 
-/// One thing that a member has on its server.
+/// One component of a member's installation on its server, such as its configuration file, certificates or service
+/// unit.
 pub(super) trait MemberPart: Sync {
-    /// The attributes of `etcd_member` that it follows.
+    /// Returns the attributes of `etcd_member` that this part depends on.
     fn source_attributes(&self) -> Vec<&'static str>;
 
-    /// The files whose checksums it compares, whether it is to have them or not.
+    /// Returns the files whose checksums this part compares, whether or not the member should have them.
     fn compared_file_paths(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
         Vec::new()
     }
 
-    /// Adds what else the observing script needs. `obstacles`: whether to look for what would keep it from being written.
-    fn add_observe_steps(&self, script: Script, _: &MemberModel, _: &Layout, _obstacles: bool) -> Script {
+    /// Adds what this part needs to the script that observes the member. The flag says whether to look for problems
+    /// that would prevent its install.
+    fn add_observe_steps(&self, script: Script, _: &MemberModel, _: &Layout, _checks_blockers: bool) -> Script {
         script
     }
 
-    /// Compares what the server has with what it is to have.
+    /// Compares this part on the server with its desired state.
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
 
-    /// Why the repair of this entry of `drift` restarts the member.
+    /// Returns why repairing this entry of `drift` restarts the member, or `None` if it does not.
     fn restart_reason_for_drift(&self, _: &Layout, _key: &str, _: DriftKind) -> Option<RestartReason> {
         None
     }
 
-    /// Why a plan that changes the member restarts it.
+    /// Returns why a planned change of this part restarts the member, or `None` if it does not.
     fn restart_reason_for_change(&self, _before: &DecodedMember, _after: &DecodedMember) -> Option<RestartReason> {
         None
     }
@@ -79,39 +82,42 @@ pub(super) trait MemberPart: Sync {
         InstallStage::BeforePermit
     }
 
-    /// Appends its steps, if it [needs them](PartDifferences::needs_install_steps).
+    /// Extends a script with the steps that install this part. Called only if the part [needs
+    /// them](PartDifferences::needs_install_steps).
     fn add_install_steps(&self, script: Script, _: PartContext<'_>) -> Result<Script, MemberApplyError> {
         Ok(script)
     }
 
-    /// `None` if `remove_member.sh` removes it with the service, or if it stays.
+    /// Returns the shell command that removes this part. `None` if `remove_member.sh` removes the part with the
+    /// service, or if it stays.
     fn removal_command(&self) -> Option<RemovalCommand> {
         None
     }
 }
 
-/// A member and what its server has.
+/// What a part is compared and installed with: the decoded member, and the observation of its server.
 #[derive(Clone, Copy)]
 pub(super) struct PartContext<'a> {
     pub decoded: &'a DecodedMember,
     pub observed: &'a ObservedMemberServer,
-    /// `None` in a refresh.
+    /// The inputs that only an apply has. `None` in a refresh.
     pub apply_inputs: Option<ApplyInputs<'a>>,
 }
 
-/// What only an apply has.
+/// The inputs of a part that an apply has, and a refresh lacks.
 #[derive(Clone, Copy)]
 pub(super) struct ApplyInputs<'a> {
     pub expected_binary: &'a ExpectedBinary,
     pub certificates: &'a super::file::CertificateFiles,
 }
 
-/// How a part differs from what it is to be.
+/// How a part on the server differs from its desired state.
 #[derive(Default)]
 pub(super) struct PartDifferences {
-    /// What a refresh shows in `drift`. A difference that has its own attribute is not in it.
+    /// The differences that a refresh shows in the attribute `drift`. A difference that has its own attribute is not
+    /// included.
     pub drift: Drift,
-    /// An apply writes those that differ.
+    /// The part's desired files. An apply writes those that differ.
     pub files: Vec<DesiredFile>,
     pub needs_install_steps: bool,
     /// A reason for a restart that does not follow from `drift`.
@@ -119,16 +125,16 @@ pub(super) struct PartDifferences {
 }
 
 impl PartDifferences {
-    /// Of a part that has only these files.
-    fn from_files(files: Vec<DesiredFile>, seen: &ObservedMemberServer) -> Self {
+    /// Returns the differences of a part that consists only of these files.
+    fn from_files(files: Vec<DesiredFile>, observed: &ObservedMemberServer) -> Self {
         Self {
-            drift: super::file::detect_file_drift(&files, seen),
+            drift: super::file::detect_file_drift(&files, observed),
             files,
             ..Self::default()
         }
     }
 
-    /// Of a part whose steps repair all of its drift.
+    /// Returns the differences of a part whose install steps repair all of this drift.
     fn from_drift(drift: Drift) -> Self {
         Self {
             needs_install_steps: !drift.is_empty(),
@@ -138,25 +144,26 @@ impl PartDifferences {
     }
 }
 
-/// When a part takes its steps in the script that installs the member.
+/// The point in the member's install script at which a part's steps run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstallStage {
-    /// Before the member gets its joining permit or its restored data.
+    /// Before the member gets its joining permit or its restored data, so before anything allows it to start.
     BeforePermit,
     BeforeStart,
-    /// While etcd elects a leader.
+    /// After the member has been started, while etcd elects a leader.
     AfterStart,
 }
 
-/// A shell command that removes a part. It gets the arguments of `remove_member`, and may call the functions of [`REMOVE_MEMBER_FUNCTIONS`].
+/// A shell command that removes a part. It gets the arguments of `remove_member`, and may call the functions of
+/// [`REMOVE_MEMBER_FUNCTIONS`].
 pub(super) enum RemovalCommand {
-    /// For what would act on the member, so it goes before the member stops.
+    /// Runs before the member stops, for parts that would otherwise act on the member.
     BeforeStop(&'static str),
-    /// For what goes only after the data is moved or deleted.
+    /// Runs after the member's data has been moved or deleted.
     AfterDataRemoval(&'static str),
 }
 
-/// The reasons for which a plan restarts a member: its changes, and the drift that the state has.
+/// Returns why a plan restarts a member: first the reasons from its changes, then those from the drift in its state.
 pub(crate) fn planned_restart_reasons(before: &DecodedMember, after: &DecodedMember) -> [BTreeSet<RestartReason>; 2] {
     let drift = before.member.drift.iter().flatten();
     let drift = drift.filter_map(|(key, value)| Some((key.as_str(), DriftKind::from_drift_value(value)?)));
@@ -195,7 +202,7 @@ pub(crate) fn add_removal_functions(script: Script, cluster: &ClusterName) -> Sc
         .line(format!("remove_after_data() {{\n{}\n}}", after_data.join("\n")))
 }
 
-/// The attributes of `etcd_member` that any part follows.
+/// Returns the attributes of `etcd_member` that any part depends on.
 #[cfg(test)]
 pub(crate) fn all_source_attributes() -> BTreeSet<&'static str> {
     MEMBER_PARTS.iter().flat_map(|part| part.source_attributes()).collect()

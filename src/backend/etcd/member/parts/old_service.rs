@@ -1,4 +1,5 @@
-//! The service that a member was adopted from. It must never start again, and a successor of the member stays out of its directories.
+//! The service that a member was adopted from. It must never start again, and a successor of the member stays out of
+//! its directories.
 
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
@@ -29,7 +30,8 @@ impl MemberPart for OldServicePart {
             .collect()
     }
 
-    /// A server that joined later may use a service of that name for something else.
+    /// Compares the drop-in only on a server whose member was adopted. A server that joined later may use a service of
+    /// that name for something else.
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         let drop_in = BlockingDropIn::for_member(&on.decoded.member).filter(|_| on.observed.was_adopted);
         let drift = drop_in.map_or_else(Drift::default, |drop_in| {
@@ -49,11 +51,11 @@ impl MemberPart for OldServicePart {
     }
 }
 
-/// The drop-in that blocks the old service.
+/// The systemd drop-in that keeps the old service of an adopted member from starting.
 pub(in crate::backend::etcd::member) struct BlockingDropIn(DesiredFile);
 
 impl BlockingDropIn {
-    /// `None` for a cluster that was not adopted.
+    /// Returns the drop-in for this member's server, or `None` if its cluster was not adopted.
     pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
         let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
         Some(Self(DesiredFile {
@@ -63,7 +65,8 @@ impl BlockingDropIn {
         }))
     }
 
-    /// It is root's alone, since it outlasts the member's user.
+    /// Extends a script so that it writes the drop-in. The file belongs to root alone, since it outlasts the member's
+    /// user.
     pub(in crate::backend::etcd::member) fn add_write_steps(&self, script: Script) -> Script {
         let DesiredFile { path, mode, contents } = self.0.clone();
         script

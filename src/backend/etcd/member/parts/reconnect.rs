@@ -12,7 +12,7 @@ use crate::etcd::reconnect::{self, DesiredReconnect, ReconnectDrift, WatchedConn
 use crate::etcd::version::MinorVersion;
 use crate::host::Script;
 
-/// k3s has the same [`DesiredReconnect`] on its servers.
+/// The part for the service that closes a member's silent connections. k3s servers use the same [`DesiredReconnect`].
 pub(super) struct ReconnectServicePart;
 
 impl MemberPart for ReconnectServicePart {
@@ -45,7 +45,8 @@ impl MemberPart for ReconnectServicePart {
     }
 }
 
-/// etcd 3.4 gives up a silent stream by itself, and gets no service.
+/// Returns the desired service that closes the member's silent connections. It watches nothing for etcd 3.4, which
+/// closes a silent stream by itself.
 pub(crate) fn desired_service(decoded: &DecodedMember) -> DesiredReconnect {
     let DecodedMember {
         member,

@@ -1,4 +1,5 @@
-//! The list of certificates that a member accepts no more, and the serial numbers of its own, for the day on which its server is lost.
+//! The list of revoked certificates that a member rejects, and the serial numbers of its own certificates, which are
+//! needed to revoke them if its server is lost.
 
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::DecodedMember;
@@ -13,7 +14,7 @@ use crate::core::membership::restart_reason::RestartReason;
 use crate::etcd::certificates::revocation_list;
 use crate::etcd::layout::Layout;
 
-/// The certificates of a member by their names in `certificate_serials`, and their files.
+/// Each certificate of a member: its key in `certificate_serials`, and its file name without extension.
 pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
     (CERTIFICATES.peer().as_str(), "peer"),
     (CERTIFICATES.peer_client().as_str(), "peer-client"),
@@ -21,7 +22,7 @@ pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
     (CERTIFICATES.operator().as_str(), "operator"),
 ];
 
-/// Whether the member is given a list.
+/// Whether the member gets a certificate revocation list: TLS is enabled, and a certificate is revoked.
 pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
     member.cluster.tls_enabled() && !member.cluster.revoked_serials().is_empty()
 }
@@ -75,7 +76,8 @@ impl MemberPart for RevocationsPart {
     }
 }
 
-/// The lines for `tls` of the cluster that revoke every certificate that the state knows of this member's server.
+/// Returns the `revoked = […]` lines for the cluster's `tls` that revoke every certificate of this member's server in
+/// the state. `None` if there is none.
 pub(crate) fn revoke_all_snippet(member: &MemberModel) -> Option<String> {
     let present = member
         .certificate_serials

@@ -20,7 +20,7 @@ use crate::etcd::version::Version;
 use crate::fleet::scripts::SCHEDULED_SNAPSHOT_FUNCTIONS;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
 
-/// The key of a timer that does nothing, in `drift`.
+/// The key in the attribute `drift` for a snapshot timer that is stopped or not enabled.
 const TIMER_DRIFT_KEY: &str = "snapshot timer";
 
 pub(super) struct SnapshotsPart;
@@ -34,9 +34,15 @@ impl MemberPart for SnapshotsPart {
         all_setup_paths(layout).into()
     }
 
-    fn add_observe_steps(&self, script: Script, member: &MemberModel, layout: &Layout, obstacles: bool) -> Script {
+    fn add_observe_steps(
+        &self,
+        script: Script,
+        member: &MemberModel,
+        layout: &Layout,
+        checks_blockers: bool,
+    ) -> Script {
         let model = member.snapshots.as_ref();
-        let schedule = model.filter(|_| obstacles).map(|model| model.schedule.as_str());
+        let schedule = model.filter(|_| checks_blockers).map(|model| model.schedule.as_str());
         let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
         let version = Version::parse(&member.version).ok();
         script
@@ -74,22 +80,25 @@ impl MemberPart for SnapshotsPart {
     }
 }
 
-/// The desired files and directory on the server.
+/// The files and the directory that scheduled snapshots need on the server.
 struct DesiredSnapshotSetup {
     files: Vec<DesiredFile>,
-    /// A file whose contents only the configuration has, which a refresh does not see.
+    /// The path of the S3 secret key's file, if its desired contents are unknown. Only the configuration has the key,
+    /// and a refresh does not see that.
     unverifiable_secret_path: Option<String>,
-    /// `None` while its disk is not mounted: a directory made now would be on the disk below, and hidden by the mount.
+    /// The snapshot directory. `None` while its disk is not mounted: a directory created now would be on the disk
+    /// below, and hidden by the mount.
     directory: Option<String>,
 }
 
-/// The desired files, if the member has scheduled snapshots.
+/// Returns what scheduled snapshots need on the server, or `None` if the member has none.
 ///
 /// # Errors
-/// If something on the server is in the way.
+///
+/// If a problem on the server prevents them.
 fn desired_setup(
     decoded: &DecodedMember,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
 ) -> Result<Option<DesiredSnapshotSetup>, MemberApplyError> {
     let DecodedMember {
         member,
@@ -100,7 +109,7 @@ fn desired_setup(
     let Some(model) = &member.snapshots else {
         return Ok(None);
     };
-    if let Some((at, why)) = &seen.scheduled_snapshots.blocking_problem {
+    if let Some((at, why)) = &observed.scheduled_snapshots.blocking_problem {
         return Err(MemberApplyError::SnapshotScheduleBlocked {
             server: member.server.clone(),
             setting: *at,
@@ -116,7 +125,7 @@ fn desired_setup(
         schedule: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
         directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
-        etcd_binary: binary::executable_path(member, version, seen)?,
+        etcd_binary: binary::executable_path(member, version, observed)?,
         version: version.clone(),
         endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
         uses_tls: member.cluster.tls_enabled(),
@@ -139,14 +148,14 @@ fn desired_setup(
             s3.secret_key.as_ref()?.expose().into(),
         ))
     });
-    let authority = s3.and_then(|s3| {
+    let ca = s3.and_then(|s3| {
         Some(file(
             ca_file(layout),
             0o600,
             crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?),
         ))
     });
-    let mut files: Vec<DesiredFile> = secret.into_iter().chain(authority).collect();
+    let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
     if let Some(bucket) = &what.bucket {
         files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &what)));
         files.push(file(copy_service, 0o644, copying::render_service(layout, &what)));
@@ -161,7 +170,7 @@ fn desired_setup(
         unverifiable_secret_path: s3
             .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
             .map(|_| secret_key_file(layout)),
-        directory: seen
+        directory: observed
             .scheduled_snapshots
             .unmounted_mount_point
             .is_none()
@@ -169,7 +178,7 @@ fn desired_setup(
     }))
 }
 
-/// The files of scheduled snapshots by path, wanted or not.
+/// Returns the paths of all files that scheduled snapshots may use, whether or not this member needs them.
 fn all_setup_paths(layout: &Layout) -> [String; 7] {
     let cluster = layout.cluster();
     [
@@ -183,11 +192,13 @@ fn all_setup_paths(layout: &Layout) -> [String; 7] {
     ]
 }
 
-/// The files that an earlier configuration may have left.
-fn obsolete_paths(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
+/// Returns the paths of the snapshot setup's files that are not desired, and that an earlier configuration may have
+/// left.
+fn obsolete_paths(desired: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
     let is_wanted = |path: &String| {
-        wanted.is_some_and(|wanted| {
-            wanted.unverifiable_secret_path.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
+        desired.is_some_and(|desired| {
+            desired.unverifiable_secret_path.as_ref() == Some(path)
+                || desired.files.iter().any(|file| file.path == *path)
         })
     };
     let mut paths = all_setup_paths(layout).to_vec();
@@ -195,21 +206,23 @@ fn obsolete_paths(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec
     paths
 }
 
-/// Has the server write to the bucket, if its settings for that are to change. An outage of the store must not block other repairs.
-/// Returns a snapshot there that is older than a cluster which was founded empty.
+/// Has the server write a test object to the bucket, only if its bucket settings change: an outage of the store must
+/// not block other repairs. Returns the URL of a snapshot there that is older than this cluster, if the cluster was
+/// bootstrapped empty.
 ///
 /// # Errors
-/// If it can't.
+///
+/// If the server can't write to the bucket.
 pub(in crate::backend::etcd::member) async fn test_bucket_if_changed(
     host: &Host,
     decoded: &DecodedMember,
-    seen: &ObservedMemberServer,
+    observed: &ObservedMemberServer,
 ) -> Result<Option<String>, MemberApplyError> {
-    let (DecodedMember { member, layout, .. }, wanted) = (decoded, desired_setup(decoded, seen)?);
+    let (DecodedMember { member, layout, .. }, desired) = (decoded, desired_setup(decoded, observed)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [copying::script_file(layout), secret_key_file(layout), ca_file(layout)];
-    let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
-    let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(seen));
+    let mut files = desired.iter().flat_map(|desired| &desired.files);
+    let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(observed));
     let Some(s3) = s3.filter(|_| changes) else {
         return Ok(None);
     };
@@ -226,54 +239,58 @@ pub(in crate::backend::etcd::member) async fn test_bucket_if_changed(
     }
 }
 
-/// How the server differs from what is wanted, by file or part.
-fn detect_setup_drift(wanted: Option<&DesiredSnapshotSetup>, layout: &Layout, seen: &ObservedMemberServer) -> Drift {
+/// Returns how the snapshot setup on the server differs from the desired one, by file or part.
+fn detect_setup_drift(
+    desired: Option<&DesiredSnapshotSetup>,
+    layout: &Layout,
+    observed: &ObservedMemberServer,
+) -> Drift {
     let mut found = Drift::default();
-    for path in obsolete_paths(wanted, layout) {
-        if seen.file_checksums.contains_key(&path) {
+    for path in obsolete_paths(desired, layout) {
+        if observed.file_checksums.contains_key(&path) {
             found.insert(&path, DriftKind::ShouldNotExist);
         }
     }
-    let Some(wanted) = wanted else { return found };
-    found.extend(file::detect_file_drift(&wanted.files, seen));
-    if let Some(path) = &wanted.unverifiable_secret_path
-        && !seen.file_checksums.contains_key(path)
+    let Some(desired) = desired else { return found };
+    found.extend(file::detect_file_drift(&desired.files, observed));
+    if let Some(path) = &desired.unverifiable_secret_path
+        && !observed.file_checksums.contains_key(path)
     {
         found.insert(path, DriftKind::Missing);
     }
-    if let Some(directory) = wanted
+    if let Some(directory) = desired
         .directory
         .as_ref()
-        .filter(|_| !seen.scheduled_snapshots.directory_exists)
+        .filter(|_| !observed.scheduled_snapshots.directory_exists)
     {
         found.insert(directory, DriftKind::Missing);
     }
-    if let Some(kind) = seen.scheduled_snapshots.timer_drift {
+    if let Some(kind) = observed.scheduled_snapshots.timer_drift {
         found.insert(TIMER_DRIFT_KEY, kind);
     }
     found
 }
 
-/// Brings it into place, or takes it away.
-fn add_setup_steps(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
+/// Extends a script so that it installs the scheduled snapshots, or removes their setup if none are desired.
+fn add_setup_steps(script: Script, desired: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())
         .include(SCHEDULED_SNAPSHOT_FUNCTIONS);
-    let Some(wanted) = wanted else {
+    let Some(desired) = desired else {
         return script.line("remove_snapshots \"$snapshots_of\" keep_data");
     };
-    let files = wanted.files.iter();
+    let files = desired.files.iter();
     let script = files
         .fold(script, |script, file| file.add_write_steps(script, layout))
         .line("stop_copying \"$snapshots_of\"");
-    let left = obsolete_paths(Some(wanted), layout).into_iter();
+    let left = obsolete_paths(Some(desired), layout).into_iter();
     let script = left
         .fold(script, |script, path| {
             script.set("left", path).line("remove_files \"$left\"")
         })
         .set("timer", scheduled_snapshots::timer_name(cluster));
-    let script = wanted
+    let script = desired
         .directory
         .iter()
         .fold(script, |script, directory| add_create_dir_steps(script, directory))
@@ -281,7 +298,7 @@ fn add_setup_steps(script: Script, wanted: Option<&DesiredSnapshotSetup>, layout
         .line("service_enable \"$timer\" 2>/dev/null")
         .line("services_reload")
         .line("service_do restart \"$timer\"");
-    match wanted
+    match desired
         .files
         .iter()
         .any(|file| file.path == copying::service_file(cluster))

@@ -13,7 +13,7 @@ impl MemberPart for SysctlPart {
         vec![MEMBER.tcp_retries2().as_str()]
     }
 
-    /// A refresh shows the value in the attribute.
+    /// Reports no drift, since a refresh shows the server's value in the attribute `tcp_retries2`.
     fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences {
             needs_install_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,

@@ -1,4 +1,5 @@
-//! The service that runs the member: its unit and its guard, the units that keep the cluster's names, and `etcdctl-<cluster>`.
+//! The service that runs the member: its unit and its guard, the units that keep the cluster's names, and
+//! `etcdctl-<cluster>`.
 
 use super::{InstallStage, RemovalCommand};
 use super::{MemberPart, PartContext, PartDifferences};
@@ -18,7 +19,7 @@ use crate::etcd::unit::{self, UnitSpec};
 use crate::host::Script;
 use crate::host::hosts_file::watcher;
 
-/// The key of a service that is not enabled, in `drift`.
+/// The key in the attribute `drift` for a member's service that is not enabled at boot.
 const BOOT_DRIFT_KEY: &str = "start at boot";
 
 pub(super) struct ServiceUnitPart;
@@ -68,7 +69,8 @@ impl MemberPart for ServiceUnitPart {
         (key == layout.unit_file().as_str()).then_some(RestartReason::ServiceUnit)
     }
 
-    /// Another version or binary has its own reason, so both units get the same one here.
+    /// Restarts the member if its rendered unit changes. A new version or binary has its own restart reason, so both
+    /// units are rendered with the same ones.
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
         let text = |one: &DecodedMember| {
             let spec = UnitSpec {
@@ -111,11 +113,16 @@ fn unit_spec(decoded: &DecodedMember, binary: ServerPath, arch: Arch) -> Result<
     })
 }
 
-/// The guard and the service unit, and the units that keep the cluster's names.
+/// Returns the guard, the service unit, the `etcdctl` wrapper, and the units that keep the cluster's names in the hosts
+/// file.
 ///
 /// # Errors
+///
 /// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
-fn desired_files(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Result<Vec<DesiredFile>, MemberApplyError> {
+fn desired_files(
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Result<Vec<DesiredFile>, MemberApplyError> {
     let DecodedMember {
         member,
         topology,
@@ -123,7 +130,7 @@ fn desired_files(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Result
         version,
     } = decoded;
     let (_, server) = topology.find_server(&member.server)?;
-    let executable = binary::executable_path(member, version, seen)?;
+    let executable = binary::executable_path(member, version, observed)?;
     let endpoint = format!(
         "{}://{}",
         topology.scheme(),
@@ -134,7 +141,7 @@ fn desired_files(decoded: &DecodedMember, seen: &ObservedMemberServer) -> Result
         mode: 0o700,
         contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
     };
-    let spec = unit_spec(decoded, executable, binary::server_arch(&member.server, seen)?)?;
+    let spec = unit_spec(decoded, executable, binary::server_arch(&member.server, observed)?)?;
     let unit = DesiredFile {
         path: layout.unit_file().to_string(),
         mode: 0o644,

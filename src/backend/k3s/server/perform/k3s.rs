@@ -1,4 +1,4 @@
-//! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] says which and when.
+//! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] decides which steps run, and when.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl member::k3s::K3sFleet for K3sServerBackend<'_, '_> {
         )
         .await;
         looked.remove(self.server_name());
-        let how = |seen: K3sInstallation| match (seen.is_running(), seen.expired_certificates.is_empty()) {
+        let how = |observed: K3sInstallation| match (observed.is_running(), observed.expired_certificates.is_empty()) {
             (false, _) => OtherServerState::Stopped,
             (true, false) => OtherServerState::CertificatesExpired,
             (true, true) => OtherServerState::Running,
@@ -72,7 +72,7 @@ impl member::k3s::K3sFleet for K3sServerBackend<'_, '_> {
         looked
             .into_values()
             .flatten()
-            .filter(|seen| !seen.was_never_installed())
+            .filter(|observed| !observed.was_never_installed())
             .map(how)
             .collect()
     }
@@ -92,25 +92,28 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
         parse_shared_options(self.apply.configuration)
     }
 
-    fn changes_shared_options(&self, seen: &K3sInstallation) -> bool {
-        seen.configuration
+    fn changes_shared_options(&self, observed: &K3sInstallation) -> bool {
+        observed
+            .configuration
             .as_deref()
             .is_some_and(|before| parse_shared_options(before) != self.desired_shared_options())
     }
 
-    async fn fetch_binary_and_token(&self, seen: &K3sInstallation) -> Result<K3sInstallation, K3sApplyError> {
+    async fn fetch_binary_and_token(&self, observed: &K3sInstallation) -> Result<K3sInstallation, K3sApplyError> {
         let cluster = &self.apply.server.cluster.name;
-        self.apply.check_start_requirements(self.host, seen).await?;
+        self.apply.check_start_requirements(self.host, observed).await?;
         let is_asked = self.apply.planned_restart == PlannedRestart::ByRestartTriggers
-            || (self.apply.planned_restart == PlannedRestart::ShownInPlan && seen.needs_restart_to_renew_certs());
-        if seen.is_running()
-            && (is_asked || seen.binary_checksum_differs(self.apply.expected_binary_and_checksum.map(|(_, sum)| sum)))
+            || (self.apply.planned_restart == PlannedRestart::ShownInPlan && observed.needs_restart_to_renew_certs());
+        if observed.is_running()
+            && (is_asked
+                || observed
+                    .binary_checksum_differs(self.apply.expected_binary_and_checksum.map(|(_, checksum)| checksum)))
         {
             self.host
                 .run_checked(&install::mark_restart_pending_script(cluster))
                 .await?;
         }
-        let to = &self.install_binary_and_await_others(seen).await?.version;
+        let to = &self.install_binary_and_await_others(observed).await?.version;
         if let Some(from) = self.apply.prior_version {
             check_upgrade(from, to, self.apply.server.has_embedded_etcd()).map_err(|refusal| {
                 K3sApplyError::VersionChangeRefused {
@@ -122,15 +125,15 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
             })?;
         }
         self.apply.update_rotated_token(self.host).await?;
-        if seen.is_running() && seen.has_outdated_guard(cluster) {
+        if observed.is_running() && observed.has_outdated_guard(cluster) {
             self.host.run_checked(&install::update_guard_script(cluster)).await?;
         }
         self.observe().await
     }
 
-    async fn check_skew_and_reset_password(&self, seen: &K3sInstallation) -> Result<(), K3sApplyError> {
+    async fn check_skew_and_reset_password(&self, observed: &K3sInstallation) -> Result<(), K3sApplyError> {
         self.apply
-            .check_skew_and_reset_password(seen, &self.ensure_binary_installed().await?.version)
+            .check_skew_and_reset_password(observed, &self.ensure_binary_installed().await?.version)
             .await
     }
 

@@ -5,7 +5,7 @@ use crate::plugin::path::Path;
 
 const TIMING_ATTRIBUTES: [&str; 2] = ["heartbeat_interval", "election_timeout"];
 
-/// A cluster whose servers are at these networks.
+/// The configuration of a cluster with these servers, each given by its name and its network.
 fn cluster(servers: &[(&str, &str)]) -> Value {
     let servers = servers.iter().zip(11_u8..).map(|((name, network), last)| {
         let server = Value::object([
@@ -30,7 +30,7 @@ fn topology(block: &Value) -> Topology {
     model::topology(block, &Path::root(), &mut Diagnostics::new()).unwrap()
 }
 
-/// The plan from one to the other, with what it warns of.
+/// Plans the change from the state `prior` to `config`, and returns the planned value and the diagnostics.
 fn run_plan(prior: &Value, config: &Value) -> (Value, Diagnostics) {
     let mut planned = config.clone();
     for name in TIMING_ATTRIBUTES.into_iter().filter(|name| config.get(name).is_null()) {
@@ -66,7 +66,8 @@ fn measurement_of_one_pair(topology: &Topology, from: &str, to: &str, ms: f64, s
     }
 }
 
-/// The state after an apply with this measurement.
+/// The state after an apply whose preflight measured a round trip of `ms` and the source address `source` from b1 to
+/// a1.
 fn state_after_apply(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
     let (mut state, _) = run_plan(prior, config);
     let topology = topology(config);

@@ -1,4 +1,5 @@
-//! The warnings of an adoption, and of another installation on a member's server. `docs/guides/codes.md` lists their codes.
+//! The warnings of an adoption, and of another installation on a member's server. `docs/guides/codes.md` lists their
+//! codes.
 
 use std::net::SocketAddr;
 
@@ -9,13 +10,15 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
-    /// `lines` are those of `config`, each after a line break.
+    /// The old service has options that `config` lacks, so the adoption drops them. `config_lines` has them as lines
+    /// for `config`, each after a line break.
     AdoptionOptionsLeftOut { server: &'a str, config_lines: String },
     AdoptionOpensPorts {
         server: &'a str,
         listeners: Vec<SocketAddr>,
     },
-    /// `is_there`: the member runs with that data directory, and is not about to be adopted.
+    /// The member's data is within a directory of another etcd installation. `data_is_there` is true if the member
+    /// already runs with that data directory, and false before its adoption.
     #[strum(serialize = "data-of-other-installation")]
     DataInOtherInstallationDir {
         server: &'a str,
@@ -33,7 +36,7 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "adoption-first-steps")]
     AdoptionNeedsPreparation {
-        /// The old and the new data directory, if they differ.
+        /// The old and the new data directory, if the adoption moves the data.
         data_dir_move: Option<(&'a str, &'a str)>,
         server: &'a str,
         dropped_unit_settings: &'a [String],

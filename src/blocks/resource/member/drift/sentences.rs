@@ -1,11 +1,12 @@
-//! Upgrades the attribute `drift` of schema version 0, whose values are sentences or begin with a code. No other code reads the sentences. PURE.
+//! Upgrades the attribute `drift` of schema version 0, whose values are sentences or begin with a code. No other code
+//! reads the sentences. PURE.
 
 use serde_json::Value as Json;
 
 use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::config::schema::member::MEMBER;
 
-/// Puts a code before each sentence.
+/// Upgrades a state of schema version 0: puts the code of its kind before each sentence in `drift`.
 pub(crate) fn upgrade_v0_state(mut state: Json) -> Json {
     let drift = state.get_mut(MEMBER.drift().as_str()).and_then(Json::as_object_mut);
     for (part, value) in drift.into_iter().flatten() {
@@ -30,7 +31,8 @@ fn is_certificate(part: &str) -> bool {
     part.contains("/pki/")
 }
 
-/// These texts are in the states of users, and never change.
+/// The kind of drift that a sentence of schema version 0 describes, or `None` for an unknown sentence. The sentences
+/// are in users' states, so they must never change.
 fn kind_from_sentence(part: &str, text: &str) -> Option<DriftKind> {
     Some(match (part, text) {
         (_, "runs the member; it was not taken over yet") => DriftKind::NotAdopted,
@@ -54,7 +56,8 @@ fn kind_from_sentence(part: &str, text: &str) -> Option<DriftKind> {
         (part, "is missing") if part.ends_with("/etcd") => DriftKind::BinaryMissing,
         (_, "is missing") => DriftKind::Missing,
         (_, "is there, and is not wanted") => DriftKind::ShouldNotExist,
-        // Only an adoption names a service without its folder. So the delete stays refused, whatever the sentence is.
+        // Only an adoption names a service without its directory. So the delete stays refused, whatever the sentence
+        // is.
         (part, _) if part.ends_with(".service") && !part.contains('/') => DriftKind::NotAdopted,
         _ => return None,
     })
@@ -70,7 +73,7 @@ mod tests {
     #[test]
     fn each_sentence_gets_its_code() {
         let states: Json = serde_json::from_str(include_str!("fixtures/sentences.json")).expect("a fixture");
-        let mut seen = Vec::new();
+        let mut observed = Vec::new();
         for (code, drift) in states.as_object().expect("kinds") {
             let kind = DriftKind::from_drift_value(code).expect("a code");
             let state = upgrade_v0_state(json!({ "drift": drift }));
@@ -78,14 +81,14 @@ mod tests {
                 let value = state["drift"][part].as_str().expect("a value");
                 assert_eq!(DriftKind::from_drift_value(value), Some(kind), "{part}: {value}");
                 assert!(value.ends_with(sentence.as_str().expect("a sentence")), "{value}");
-                seen.push(kind);
+                observed.push(kind);
             }
             assert_eq!(upgrade_v0_state(state.clone()), state, "version 0 has codes too");
         }
         // These kinds have had a code from the start.
         let later = [DriftKind::DataDiskNotMounted, DriftKind::TokenMissing];
         for kind in DriftKind::ALL.into_iter().filter(|kind| !later.contains(kind)) {
-            assert!(seen.contains(&kind), "{kind:?} has no sentence in the fixture");
+            assert!(observed.contains(&kind), "{kind:?} has no sentence in the fixture");
         }
     }
 

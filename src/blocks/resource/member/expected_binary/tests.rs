@@ -4,20 +4,20 @@ use crate::etcd::version::Version;
 use crate::host::Output;
 
 fn observation_with_checksums(there: &str, runs: Option<&str>) -> ObservedMemberServer {
-    let answer = Output::new("", String::new(), 0, "mark-");
+    let response = Output::new("", String::new(), 0, "mark-");
     ObservedMemberServer {
         binary_version: Some("3.6.14".into()),
         binary_checksum: Some(there.into()),
         running_binary_checksum: runs.map(Into::into),
-        ..observation::parse_observation(&answer)
+        ..observation::parse_observation(&response)
     }
 }
 
-fn member_block(version: &str, binary: Value, sum: Option<&str>) -> Value {
+fn member_block(version: &str, binary: Value, checksum: Option<&str>) -> Value {
     Value::object([
         ("version", version.into()),
         ("binary", binary),
-        ("binary_sha256", Value::from(sum)),
+        ("binary_sha256", Value::from(checksum)),
     ])
 }
 
@@ -41,7 +41,7 @@ fn a_changed_binary_is_reinstalled_and_its_process_restarted() {
     assert!(!program.needs_install(&version(), &mended) && program.running_binary_differs(&mended));
     // The next run finds the process as it was, however this one ended.
     assert!(from_state_and_plan(&left, &left).running_binary_differs(&mended));
-    // A program that this run installed is right, regardless of the state.
+    // A binary that this run installed is right, regardless of the state.
     let other = observation_with_checksums("other", Some("other"));
     assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
 }
@@ -70,7 +70,7 @@ fn the_checksum_of_another_version_or_source_is_not_compared() {
         program.running_binary_differs(&observation_with_checksums("other", Some("right"))),
         "it is run from there"
     );
-    // From elsewhere now: brought once.
+    // A binary from a new source is installed once.
     let elsewhere = member_block("3.6.14", Value::object([("upload", "etcd".into())]), None);
     let program = from_state_and_plan(&left, &elsewhere);
     assert!(program.needs_install(&version(), &other));

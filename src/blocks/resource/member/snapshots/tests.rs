@@ -47,10 +47,10 @@ fn an_invalid_value_is_reported_on_its_attribute() {
         ("directory", "/data".into()),
         ("directory", "/etc/etcd/main/snapshots".into()),
     ] {
-        let said = validation_messages(&[(attribute, value.clone())], "/data/etcd".into());
+        let reported = validation_messages(&[(attribute, value.clone())], "/data/etcd".into());
         assert!(
-            said.len() == 1 && said[0].contains(attribute),
-            "{attribute} {value:?}: {said:?}"
+            reported.len() == 1 && reported[0].contains(attribute),
+            "{attribute} {value:?}: {reported:?}"
         );
     }
     // The default data directory.
@@ -93,16 +93,16 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
         ("access_key", "id".into()),
         ("secret_key_wo", "key".into()),
     ];
-    let said = |name: &'static str, value: Value| {
+    let reported = |name: &'static str, value: Value| {
         let mut s3 = Value::object(good.clone());
         s3.set(name, value);
         let mut diagnostics = run_validators(&BUCKET.attributes(), &s3);
         validate_bucket(&s3, &Path::from_attribute("s3"), &mut diagnostics);
         diagnostics.iter().map(|one| format!("{one:?}")).collect::<Vec<_>>()
     };
-    assert!(said("keep", Value::Null).is_empty());
-    assert!(said("secret_key_wo", Value::Unknown).is_empty());
-    assert!(said("secret_key_wo", "from a file\r\n".into()).is_empty());
+    assert!(reported("keep", Value::Null).is_empty());
+    assert!(reported("secret_key_wo", Value::Unknown).is_empty());
+    assert!(reported("secret_key_wo", "from a file\r\n".into()).is_empty());
     for (name, value) in [
         ("endpoint", Value::from("http://s3.example.com")),
         ("folder", "/etcd".into()),
@@ -114,7 +114,10 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
         ("keep", 0.into()),
         ("keep", 100_001.into()),
     ] {
-        let said = said(name, value.clone());
-        assert!(said.len() == 1 && said[0].contains(name), "{name} {value:?}: {said:?}");
+        let reported = reported(name, value.clone());
+        assert!(
+            reported.len() == 1 && reported[0].contains(name),
+            "{name} {value:?}: {reported:?}"
+        );
     }
 }

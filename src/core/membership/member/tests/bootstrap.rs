@@ -1,4 +1,5 @@
-//! Members of a cluster that is founded, or was founded in part: permits, tokens, and founders that were given up.
+//! Tests of members whose cluster is being bootstrapped, or was bootstrapped in part: permits, tokens, and abandoned
+//! initial members.
 
 use super::*;
 
@@ -23,8 +24,8 @@ fn a_permit_is_void_once_the_peer_urls_change() {
     assert_eq!(next_step(&void(), &desired_initial_member()), Step::ObserveCluster);
     let step = next_step(&looked(ObservedCluster::NoQuorum), &desired_initial_member());
     assert_eq!(step, Step::Refuse(MemberRefusal::NoClusterToJoin));
-    // It founded nothing, and is listed as a voter: it starts as that.
-    let lives = ObservedCluster::HasLeader(ClusterWithLeader {
+    // The member bootstrapped nothing, and is listed as a voter: it starts as that voter.
+    let live_cluster = ObservedCluster::HasLeader(ClusterWithLeader {
         own_status: MemberListStatus::Unstarted,
         other_voters: 2,
         healthy_other_voters: 2,
@@ -37,7 +38,7 @@ fn a_permit_is_void_once_the_peer_urls_change() {
         listed_peer_urls: ListedPeerUrls::OnlyDesired,
     });
     assert_eq!(
-        next_step(&looked(lives), &desired_initial_member()),
+        next_step(&looked(live_cluster), &desired_initial_member()),
         Step::InstallAndStart(StartMode::Join)
     );
 }
@@ -131,10 +132,10 @@ fn data_without_a_token_gets_its_own_refusal() {
         data: DataDirState::MemberData,
         ..with_bootstrap_permit()
     };
-    let said = MemberRefusal::TokenAndIdsUnreadable.to_string();
+    let reports = MemberRefusal::TokenAndIdsUnreadable.to_string();
     assert!(
-        said.contains("the file `token` is gone") && said.contains("into that file again"),
-        "{said}"
+        reports.contains("the file `token` is gone") && reports.contains("into that file again"),
+        "{reports}"
     );
     assert_eq!(
         next_step(&observed(None), &desired_initial_member()),

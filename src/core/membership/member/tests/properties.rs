@@ -1,12 +1,13 @@
-//! Random members and clusters: it ends wherever it is interrupted, and what is foreign is never touched.
+//! Property tests with random members and clusters: reconciling terminates wherever it is interrupted, and foreign data
+//! is never touched.
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 
 use super::*;
 
-/// A world of one member and what the others see of it. Performs a step as it would go where nothing fails, and
-/// checks what must hold while it does.
+/// Simulates one member and what the others observe of it. It performs each step as if nothing failed, and checks the
+/// invariants of that step.
 #[derive(Debug)]
 struct MemberSimulation {
     member: MemberFixture,
@@ -28,7 +29,7 @@ impl MemberSimulation {
     }
 
     fn perform(&mut self, step: &Step) -> Result<(), TestCaseError> {
-        let lives = self.cluster_has_quorum();
+        let live_cluster = self.cluster_has_quorum();
         let observed = &mut self.member;
         match step {
             Step::Perform(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
@@ -36,7 +37,7 @@ impl MemberSimulation {
             }
             Step::InstallAndStart(StartMode::WithOldFiles) => {
                 prop_assert!(
-                    !lives
+                    !live_cluster
                         && observed.data == DataDirState::MemberData
                         && observed.service != MemberServiceState::Running
                 );
@@ -67,7 +68,7 @@ impl MemberSimulation {
                     StartMode::ResumeWithData => {
                         prop_assert!(observed.data == DataDirState::MemberData);
                         prop_assert!(
-                            self.list_status != MemberListStatus::NotListed || !lives,
+                            self.list_status != MemberListStatus::NotListed || !live_cluster,
                             "who was taken out does not come back"
                         );
                         if self.list_status == MemberListStatus::Unstarted {
@@ -76,7 +77,7 @@ impl MemberSimulation {
                     }
                     StartMode::Restart => {
                         prop_assert!(
-                            observed.service == MemberServiceState::Running && observed.restart_needed && lives
+                            observed.service == MemberServiceState::Running && observed.restart_needed && live_cluster
                         );
                         prop_assert!(
                             self.listed_peer_urls != ListedPeerUrls::OnlyOld,
@@ -122,7 +123,7 @@ impl MemberSimulation {
                         || observed.adoption.is_some(),
                     "members that can't be asked are asked"
                 );
-                observed.cluster = Some(if lives {
+                observed.cluster = Some(if live_cluster {
                     ObservedCluster::HasLeader(ClusterWithLeader {
                         own_status: self.list_status,
                         other_voters: self.other_voters,
@@ -146,13 +147,13 @@ impl MemberSimulation {
             }
             Step::MoveLeader => {
                 prop_assert!(self.is_leader && self.healthy_other_voters > 0);
-                // The first try is in vain.
+                // The first attempt fails.
                 self.is_leader = observed.leader_move_attempts == 0;
                 observed.leader_move_attempts += 1;
                 observed.cluster = None;
             }
             Step::MoveDataAside => {
-                prop_assert!(lives && self.list_status == MemberListStatus::NotListed);
+                prop_assert!(live_cluster && self.list_status == MemberListStatus::NotListed);
                 observed.data = DataDirState::Empty;
                 observed.cluster = None;
             }
@@ -168,7 +169,7 @@ impl MemberSimulation {
                 observed.cluster = None;
             }
             Step::Perform(Operation::AddLearner) => {
-                prop_assert!(self.list_status == MemberListStatus::NotListed && lives);
+                prop_assert!(self.list_status == MemberListStatus::NotListed && live_cluster);
                 self.list_status = MemberListStatus::Unstarted;
                 self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
                 observed.cluster = None;
@@ -212,12 +213,12 @@ impl MemberSimulation {
                 observed.cluster = None;
             }
             Step::Perform(Operation::AddPeerUrl) => {
-                prop_assert!(lives && self.listed_peer_urls == ListedPeerUrls::OnlyOld);
+                prop_assert!(live_cluster && self.listed_peer_urls == ListedPeerUrls::OnlyOld);
                 self.listed_peer_urls = ListedPeerUrls::DesiredAndOld;
                 observed.cluster = None;
             }
             Step::Perform(Operation::RemoveOldPeerUrls) => {
-                prop_assert!(lives && self.listed_peer_urls == ListedPeerUrls::DesiredAndOld);
+                prop_assert!(live_cluster && self.listed_peer_urls == ListedPeerUrls::DesiredAndOld);
                 prop_assert!(observed.service == MemberServiceState::Running && !observed.restart_needed);
                 self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
                 observed.cluster = None;
@@ -245,7 +246,7 @@ impl MemberSimulation {
         Ok(())
     }
 
-    /// A new run knows only the state of the server and the cluster.
+    /// Begins a new run, which knows only the state of the server and the cluster.
     fn reset_run_memory(&mut self) {
         self.member.initial_members_started = None;
         self.member.reported_role = None;
@@ -254,7 +255,7 @@ impl MemberSimulation {
     }
 }
 
-/// As a server is in this state of an adoption.
+/// Adjusts a fixture's token, permit, data and service to what a server has in its stage of adoption.
 fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
     match observed.adoption {
         None => observed,
@@ -382,10 +383,11 @@ proptest! {
         ..ProptestConfig::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
     })]
 
-    /// Interrupted after any steps and begun again, it ends, founds once at most, and a second run changes nothing.
+    /// If reconciling is interrupted after any steps and begun again, it terminates and bootstraps at most once, and a
+    /// second run changes nothing.
     #[test]
     fn reconciling_terminates_wherever_it_is_interrupted(
-        mut world in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), initial_member_count in 1usize..6,
+        mut simulation in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), initial_member_count in 1usize..6,
         listed_peer_url_may_differ in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
@@ -393,65 +395,66 @@ proptest! {
         let mut interruptions = interruptions.into_iter();
         let mut left = interruptions.next();
         for _ in 0..64 {
-            let step = next_step(&world.member, &desired);
+            let step = next_step(&simulation.member, &desired);
             if is_final_step(&step) {
-                prop_assert!(world.bootstrap_count <= 1);
+                prop_assert!(simulation.bootstrap_count <= 1);
                 if !matches!(step, Step::Refuse(_)) {
-                    world.reset_run_memory();
+                    simulation.reset_run_memory();
                     for _ in 0..8 {
-                        let again = next_step(&world.member, &desired);
+                        let again = next_step(&simulation.member, &desired);
                         if is_final_step(&again) {
-                            // This world counts the others alone, and with few of them there is nothing to ask.
-                            let unsettled = again == Step::Refuse(MemberRefusal::OldPeerUrlStillListed) && !world.cluster_has_quorum();
+                            // This simulation counts only the other members, and with few of them there is no quorum to
+                            // query.
+                            let unsettled = again == Step::Refuse(MemberRefusal::OldPeerUrlStillListed) && !simulation.cluster_has_quorum();
                             prop_assert!(unsettled || !matches!(again, Step::Refuse(_)));
                             return Ok(());
                         }
-                        prop_assert!(!listed_peer_url_may_differ || world.listed_peer_urls == ListedPeerUrls::OnlyDesired || !world.cluster_has_quorum(), "{:?} is left", world.listed_peer_urls);
-                        let looks = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
+                        prop_assert!(!listed_peer_url_may_differ || simulation.listed_peer_urls == ListedPeerUrls::OnlyDesired || !simulation.cluster_has_quorum(), "{:?} is left", simulation.listed_peer_urls);
+                        let members = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
                         let late = again == Step::PromoteToVoter;
-                        prop_assert!(looks || late || !verify_peer_connections, "a second run changes something: {again:?}");
-                        world.perform(&again)?;
+                        prop_assert!(members || late || !verify_peer_connections, "a second run changes something: {again:?}");
+                        simulation.perform(&again)?;
                     }
                     prop_assert!(false, "the second run has no end");
                 }
                 return Ok(());
             }
-            world.perform(&step)?;
+            simulation.perform(&step)?;
             if let Some(steps) = left.as_mut() {
                 *steps -= 1;
                 if *steps == 0 {
-                    world.reset_run_memory();
+                    simulation.reset_run_memory();
                     left = interruptions.next();
                 }
             }
         }
-        prop_assert!(false, "no end: {:?}", world.member);
+        prop_assert!(false, "no end: {:?}", simulation.member);
     }
 
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
-    fn a_member_with_copied_data_is_never_started(mut world in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), listed_peer_url_may_differ in any::<bool>()) {
+    fn a_member_with_copied_data_is_never_started(mut simulation in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), listed_peer_url_may_differ in any::<bool>()) {
         let desired = DesiredMember { is_initial_member, verify_peer_connections, listed_peer_url_may_differ, ..desired_initial_member() };
-        world.member.data = DataDirState::MemberData;
-        world.member.bootstrap_permit_token = None;
+        simulation.member.data = DataDirState::MemberData;
+        simulation.member.bootstrap_permit_token = None;
         for _ in 0..16 {
-            // It is known as soon as the cluster was looked at, or the member was asked.
-            world.member.has_copied_data = world.member.cluster.is_some() || world.member.reported_role.is_some();
-            let step = next_step(&world.member, &desired);
+            // A copy is known as soon as the cluster was observed, or the member was queried.
+            simulation.member.has_copied_data = simulation.member.cluster.is_some() || simulation.member.reported_role.is_some();
+            let step = next_step(&simulation.member, &desired);
             let starts = matches!(step, Step::InstallAndStart(start) if start != StartMode::KeepRunning) || step == Step::Perform(Operation::AdoptFromForeignService);
-            prop_assert!(!starts || world.member.adoption == Some(AdoptionStage::HandoverBegun), "it is started: {step:?}");
+            prop_assert!(!starts || simulation.member.adoption == Some(AdoptionStage::HandoverBegun), "it is started: {step:?}");
             prop_assert!(!matches!(step, Step::MoveLeader | Step::VerifyPeerConnections | Step::PromoteToVoter), "{step:?}");
             if is_final_step(&step) || starts {
                 break;
             }
-            world.perform(&step)?;
+            simulation.perform(&step)?;
         }
     }
 
     #[test]
-    fn foreign_data_is_never_touched(world in any_simulation(), is_initial_member in any::<bool>()) {
+    fn foreign_data_is_never_touched(simulation in any_simulation(), is_initial_member in any::<bool>()) {
         let desired = DesiredMember { is_initial_member, ..desired_initial_member() };
-        let observed = MemberFixture { adoption: None, ..world.member };
+        let observed = MemberFixture { adoption: None, ..simulation.member };
         if observed.data == DataDirState::ForeignFiles || (observed.data == DataDirState::MemberData && observed.cluster_token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));
         }

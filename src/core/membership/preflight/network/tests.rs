@@ -1,6 +1,6 @@
 use super::*;
 
-/// The lines of `probe.sh`.
+/// Output lines of `probe.sh`, as a test supplies them.
 struct FakeProbeOutput(Vec<String>);
 
 impl ProbeOutput for FakeProbeOutput {

@@ -1,4 +1,4 @@
-//! A cluster that is made or changed, on simulated servers.
+//! The backend that creates or updates a cluster on simulated servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,14 +25,14 @@ use crate::core::reconcile::simulation::leave::HeldLock;
 use crate::core::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
 use crate::core::reconcile::simulation::provider_process::server_name;
 
-/// The cluster as it is to be.
+/// The simulated backend for one create or update of a cluster, with the cluster's desired servers and ports.
 pub(super) struct SimulatedClusterBackend<'a> {
     pub cluster: &'a ClusterResource<'a>,
     pub servers: &'a ServerSet,
     pub peer_ports: &'a PeerPorts,
     pub address_mistakes: &'a AddressMistakes,
     pub change: &'a ClusterChange,
-    /// Whether an observed server had a certificate to lend.
+    /// Whether an observed server had a client certificate that the provider can borrow to query etcd.
     pub has_borrowed_certificate: AtomicBool,
 }
 
@@ -85,13 +85,13 @@ impl EtcdAdmin for SimulatedClusterBackend<'_> {
 }
 
 impl SimulatedClusterBackend<'_> {
-    /// The addresses of the servers in `emptied` lead to empty machines.
+    /// Observes the named servers. Those in `emptied` appear empty, because their addresses lead to new machines.
     async fn observe_servers(&self, names: &BTreeSet<String>, emptied: &ServerSet) -> ObservationsByServer {
-        let observe = |server: ServerId, world: &mut Simulation| {
+        let observe = |server: ServerId, simulation: &mut Simulation| {
             if emptied.contains(&server) {
                 return Ok(ObservedClusterServer::default());
             }
-            let machine = &world.machines[server];
+            let machine = &simulation.machines[server];
             let mut contents = server_contents(machine, self.peer_ports);
             if machine.is_peer_port_taken
                 && (!machine.is_running() || self.change.servers_with_new_peer_port.contains(&server_name(server)))
@@ -110,34 +110,34 @@ impl SimulatedClusterBackend<'_> {
                 moved_aside_data_dirs: Vec::new(),
             })
         };
-        let seen = self
+        let observation = self
             .cluster
             .run_on_each_server(names, self.address_mistakes, observe)
             .await
             .into_iter();
-        seen.map(|(name, seen)| (name, seen.map_err(|failure| failure.message)))
+        observation
+            .map(|(name, observation)| (name, observation.map_err(|failure| failure.message)))
             .collect()
     }
 }
 
-/// `backend/k3s/cluster/data_ownership.rs`. Each cluster has an authority of its own.
-fn recognize_own_k3s_data(world: &Simulation, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
-    let authorities: BTreeMap<String, String> = world
+/// Simulates `backend/k3s/cluster/data_ownership.rs`: marks the servers whose data belongs to this cluster, as shown by its
+/// CA. Each simulated cluster has its own CA.
+fn recognize_own_k3s_data(simulation: &Simulation, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
+    let cas: BTreeMap<String, String> = simulation
         .machines
         .iter()
         .enumerate()
         .filter_map(|(server, machine)| Some((server_name(server), machine.data?.history_index.to_string())))
         .collect();
-    let reached = servers.iter().filter_map(|(name, seen)| match seen {
-        ObservedServer::Reachable(holding) => {
-            Some((name.as_str(), (holding, authorities.get(name).map(String::as_str))))
-        }
+    let reached = servers.iter().filter_map(|(name, observation)| match observation {
+        ObservedServer::Reachable(contents) => Some((name.as_str(), (contents, cas.get(name).map(String::as_str)))),
         ObservedServer::Unreachable(_) => None,
     });
     let own = servers_with_recognized_data(&token.to_string(), servers.len(), &reached.collect());
     for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
-        if let Some(ObservedServer::Reachable(holding)) = servers.get_mut(&name) {
-            holding.cluster_id = Some(token.to_string());
+        if let Some(ObservedServer::Reachable(contents)) = servers.get_mut(&name) {
+            contents.cluster_id = Some(token.to_string());
         }
     }
 }
@@ -156,7 +156,7 @@ impl Backend for SimulatedClusterBackend<'_> {
         let desired_servers = server_names(self.servers);
         let (desired_servers, removed_servers) = tokio::join!(each(&desired_servers), each(leave));
         let mut k3s_servers = self.cluster.simulation.lock().observe_k3s_servers(self.servers);
-        for (name, _) in desired_servers.iter().filter(|(_, seen)| seen.is_err()) {
+        for (name, _) in desired_servers.iter().filter(|(_, observation)| observation.is_err()) {
             k3s_servers.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
         }
         if self.cluster.prior_state.is_some() {
@@ -166,7 +166,7 @@ impl Backend for SimulatedClusterBackend<'_> {
             .values()
             .chain(removed_servers.values())
             .flatten()
-            .any(|seen| seen.machine.member_name.is_some());
+            .any(|observation| observation.machine.member_name.is_some());
         self.has_borrowed_certificate.store(lends, Ordering::Relaxed);
         ObservedFleet {
             desired_servers,
@@ -175,8 +175,8 @@ impl Backend for SimulatedClusterBackend<'_> {
         }
     }
 
-    fn observed_fleet(&self, look: &ObservedFleet) -> ObservedFleet {
-        look.clone()
+    fn observed_fleet(&self, observations: &ObservedFleet) -> ObservedFleet {
+        observations.clone()
     }
 
     async fn find_misdirected_addresses(
@@ -191,18 +191,20 @@ impl Backend for SimulatedClusterBackend<'_> {
         self.observe_servers(names, &ServerSet::new()).await
     }
 
-    /// Only the paths to [`AddressMistakes::blocked_at_new_address`] are returned: after any other change of an address, the old path is dead.
+    /// Returns only the paths to [`AddressMistakes::blocked_at_new_address`]. After any other change of an address, the
+    /// old path no longer works.
     async fn probe_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPathTest> {
         self.cluster.simulation.simulate_latency().await;
-        let world = self.cluster.simulation.lock();
+        let simulation = self.cluster.simulation.lock();
         let pairs = self.servers.iter().flat_map(|from| {
             self.address_mistakes
                 .blocked_at_new_address
                 .iter()
                 .map(move |to| (*from, *to))
         });
-        let working = pairs
-            .filter(|(from, to)| from != to && world.machines[*to].is_running() && world.are_connected(*from, *to));
+        let working = pairs.filter(|(from, to)| {
+            from != to && simulation.machines[*to].is_running() && simulation.are_connected(*from, *to)
+        });
         let path = |(from, to)| NewPathTest {
             pair: DialedPair {
                 from: server_name(from),
@@ -219,13 +221,13 @@ impl Backend for SimulatedClusterBackend<'_> {
         working.map(path).collect()
     }
 
-    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> PreflightMeasurements {
+    async fn preflight(&self, observations: &ObservedFleet, fresh: &BTreeSet<String>) -> PreflightMeasurements {
         self.cluster.simulation.simulate_latency().await;
         let tried = |name: &&String| fresh.contains(*name) || self.change.servers_with_new_peer_port.contains(*name);
-        let servers = look.desired_servers.iter().filter(|(name, _)| tried(name));
-        let servers = servers.filter_map(|(name, seen)| {
+        let servers = observations.desired_servers.iter().filter(|(name, _)| tried(name));
+        let servers = servers.filter_map(|(name, observation)| {
             let found = preflight::ServerMeasurements {
-                ports_in_use: seen.as_ref().ok()?.contents.ports_in_use.clone(),
+                ports_in_use: observation.as_ref().ok()?.contents.ports_in_use.clone(),
                 ..preflight::ServerMeasurements::default()
             };
             Some((name.clone(), found))
@@ -238,13 +240,13 @@ impl Backend for SimulatedClusterBackend<'_> {
 
     async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
         self.cluster.simulation.simulate_latency().await;
-        let (mut world, id) = (self.cluster.simulation.lock(), u32::try_from(id).unwrap_or(u32::MAX));
-        let locked = world.has_lock(survey.history_index, self.cluster.process.id);
-        if let Err(violation) = world.check_removal_invariants(survey.history_index, id, survey, locked) {
-            world.record_violation(violation);
+        let (mut simulation, id) = (self.cluster.simulation.lock(), u32::try_from(id).unwrap_or(u32::MAX));
+        let locked = simulation.has_lock(survey.history_index, self.cluster.process.id);
+        if let Err(violation) = simulation.check_removal_invariants(survey.history_index, id, survey, locked) {
+            simulation.record_violation(violation);
         }
-        world.count_event("previous member retired");
-        world
+        simulation.count_event("previous member retired");
+        simulation
             .remove_member(survey.history_index, id)
             .then_some(())
             .ok_or_else(String::new)
@@ -253,8 +255,8 @@ impl Backend for SimulatedClusterBackend<'_> {
     async fn stop_preflight_listeners(&self, _: &ObservedFleet) {}
 
     async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
-        let bring = |server: ServerId, world: &mut Simulation| {
-            world.machines[server].has_snapshot = true;
+        let bring = |server: ServerId, simulation: &mut Simulation| {
+            simulation.machines[server].has_snapshot = true;
             Ok(())
         };
         let brought = self
@@ -267,27 +269,29 @@ impl Backend for SimulatedClusterBackend<'_> {
             .collect()
     }
 
-    /// `prepare` on each server.
+    /// Simulates the script that writes the view and the bootstrap permit on each server.
     async fn write_views_and_permits(
         &self,
-        look: Option<&ObservedFleet>,
+        observations: Option<&ObservedFleet>,
         permit: Option<BootstrapPermit<'_, ()>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let token = self.cluster.token;
         {
-            let mut world = self.cluster.simulation.lock();
+            let mut simulation = self.cluster.simulation.lock();
             let previous = self.cluster.prior_state.map(|previous| &previous.servers);
-            if let Err(violation) = world.check_view_write_invariants(self.change, look, permit.is_some(), previous) {
-                world.record_violation(violation);
+            if let Err(violation) =
+                simulation.check_view_write_invariants(self.change, observations, permit.is_some(), previous)
+            {
+                simulation.record_violation(violation);
             }
             if !self.address_mistakes.blocked_at_new_address.is_empty()
                 || !self.address_mistakes.pointing_at_empty_machine.is_empty()
             {
-                world.record_violation(format!("views are written with {:?}", self.address_mistakes));
+                simulation.record_violation(format!("views are written with {:?}", self.address_mistakes));
             }
         }
-        let write = |server: ServerId, world: &mut Simulation| {
-            let mut view = world.addresses(self.servers);
+        let write = |server: ServerId, simulation: &mut Simulation| {
+            let mut view = simulation.addresses(self.servers);
             if let Some(previous) = self
                 .cluster
                 .prior_state
@@ -295,22 +299,22 @@ impl Backend for SimulatedClusterBackend<'_> {
             {
                 let known = &previous.servers | self.servers;
                 view.extend(
-                    world.machines[server]
+                    simulation.machines[server]
                         .hosts_entries
                         .iter()
-                        .filter(|(other, _)| world.keeps_hosts_file_entry(**other, &known)),
+                        .filter(|(other, _)| simulation.keeps_hosts_file_entry(**other, &known)),
                 );
             }
-            let machine = &mut world.machines[server];
+            let machine = &mut simulation.machines[server];
             if std::mem::take(&mut machine.is_disk_full) {
-                world.count_event("view not written");
+                simulation.count_event("view not written");
                 return Err(ServerFailure {
                     cause: FailureCause::StepFailed,
                     message: "its disk is full".to_owned(),
                 });
             }
             machine.hosts_entries = view;
-            if world.is_k3s {
+            if simulation.is_k3s {
                 machine.token = Some(token);
             }
             let permit = permit.filter(|permit| {
@@ -320,7 +324,7 @@ impl Backend for SimulatedClusterBackend<'_> {
             });
             if permit.is_some() {
                 if machine.data.is_some() {
-                    // `not_founded.sh`: another run has founded it meanwhile.
+                    // `not_founded.sh`: another run has bootstrapped it meanwhile.
                     return Err(ServerFailure {
                         cause: FailureCause::StepFailed,
                         message: "started meanwhile".to_owned(),
@@ -329,13 +333,13 @@ impl Backend for SimulatedClusterBackend<'_> {
                 machine.token = Some(token);
             }
             if std::mem::take(&mut machine.crashes_in_next_script) {
-                return Err(crash_during_script(server, world));
+                return Err(crash_during_script(server, simulation));
             }
             if let Some(permit) = permit {
-                if let Err(violation) = world.check_bootstrap_invariants(token, self.peer_ports) {
-                    world.record_violation(violation);
+                if let Err(violation) = simulation.check_bootstrap_invariants(token, self.peer_ports) {
+                    simulation.record_violation(violation);
                 }
-                let machine = &mut world.machines[server];
+                let machine = &mut simulation.machines[server];
                 machine.bootstraps_from_snapshot = permit.snapshot.is_some();
                 machine.bootstrap_peers.clear();
                 machine.has_bootstrapped_marker = false;

@@ -1,4 +1,4 @@
-//! The addresses of servers, and connections from before one changed.
+//! The addresses of simulated servers, and the stale connections that remain after an address has changed.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,13 @@ use super::Simulation;
 use crate::core::reconcile::simulation::machine::{AddressesByServer, ServerId};
 
 impl Simulation {
-    /// The addresses that these servers have now.
+    /// Returns the current addresses of these servers.
     pub(crate) fn addresses(&self, servers: &BTreeSet<ServerId>) -> AddressesByServer {
         let servers = servers.iter().copied();
         servers.map(|server| (server, self.machines[server].address)).collect()
     }
 
-    /// Whether a member runs, and does not listen at the address that a server dials.
+    /// Whether `member` is running, but does not listen on the address that the server `from` dials.
     pub(crate) fn refuses_connection_from(&self, member: ServerId, from: ServerId) -> bool {
         self.servers_in_second_network.contains(&member) != self.servers_in_second_network.contains(&from)
             && self.machines[member]
@@ -20,7 +20,7 @@ impl Simulation {
                 .is_some_and(|files| !files.listens_publicly)
     }
 
-    /// The others have to reach a server at another address.
+    /// Gives a server a new address, which makes the other running members' connections to it stale.
     pub(crate) fn change_address(&mut self, server: ServerId) {
         self.count_event("another address");
         self.machines[server].address += 1;
@@ -32,7 +32,8 @@ impl Simulation {
         self.has_unsettled_changes = true;
     }
 
-    /// The etcd of a server connects again where its hosts file has the present address.
+    /// Makes the etcd on a server reconnect to its peers. Only the connections to peers with an outdated address in its
+    /// hosts file stay stale.
     pub(crate) fn reconnect_to_peers(&mut self, server: ServerId) {
         let now: AddressesByServer = (0..)
             .zip(&self.machines)

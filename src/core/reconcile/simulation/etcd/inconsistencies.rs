@@ -1,4 +1,4 @@
-//! Members that differ from each other, or from a state.
+//! Simulated inconsistencies: members whose data differs, and a Terraform state that is older than its cluster.
 
 use super::super::history::voters;
 use super::super::machine::{ServerId, ServerSet};
@@ -12,14 +12,15 @@ use crate::core::membership::outdated_state::{
 };
 
 impl Simulation {
-    /// A member that joins gets the leader's database.
+    /// Whether the cluster's leader has corrupt data. A joining member inherits the corruption, because it gets the
+    /// leader's database.
     pub(super) fn is_leader_data_corrupt(&self, history: usize) -> bool {
         let leader = self.cluster_histories[history].leader;
         self.running_members(history)
             .any(|(_, _, log)| Some(log.member_id) == leader && log.has_corrupt_value)
     }
 
-    /// The voters of the cluster that lives: those with damaged data, and the number of all.
+    /// Returns the servers of the active cluster's voters that have corrupt data, and the total number of voters.
     pub(crate) fn corrupt_voters_and_total(&self) -> (ServerSet, usize) {
         let lives = self
             .cluster_histories
@@ -33,7 +34,8 @@ impl Simulation {
         (all.iter().filter(is_damaged).copied().collect(), all.len())
     }
 
-    /// `fleet/members/data_comparison.rs`.
+    /// Compares the data hashes of the responding voters, like `fleet/members/data_comparison.rs`. Returns how the data
+    /// diverges, or `None` if it agrees.
     pub(crate) fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
         let answering = voters(&survey.member_list).filter(|(id, _)| survey.healthy_members.contains_key(id));
         let readings = answering.map(|(id, one)| VoterDataSample {
@@ -53,11 +55,12 @@ impl Simulation {
         find_divergence(subject, &readings.collect::<Vec<_>>())
     }
 
+    /// Whether the servers' tokens or CAs show that a Terraform state with this token and CA is outdated. It simulates
     /// `blocks/resource/cluster/outdated_state.rs`.
-    pub(crate) fn is_newer_than_state(&self, token: u32, authority: u32, servers: &ServerSet) -> bool {
+    pub(crate) fn is_newer_than_state(&self, token: u32, ca: u32, servers: &ServerSet) -> bool {
         let known = KnownTokensAndCas {
             tokens: [token.to_string()].into(),
-            cas: [authority.to_string()].into(),
+            cas: [ca.to_string()].into(),
         };
         let reached = servers
             .iter()
@@ -80,7 +83,8 @@ impl Simulation {
         find_outdated_state_evidence(&known, &reached.collect()).is_some()
     }
 
-    /// `backend/etcd/cluster/unknown_hosts_entries.rs`: whether the name of this server stays in the views. `known` are the servers of state and plan.
+    /// Whether the views keep the name of `server` although it is not among `known`, the servers of the state and the
+    /// plan. It simulates `backend/etcd/cluster/unknown_hosts_entries.rs`.
     pub(crate) fn keeps_hosts_file_entry(&self, server: ServerId, known: &ServerSet) -> bool {
         if self.is_k3s || known.contains(&server) {
             return false;

@@ -1,4 +1,4 @@
-//! The things that k3s does by itself: it founds alone, adds itself as a learner, and promotes learners.
+//! What k3s does by itself: it bootstraps alone, adds itself as a learner, and promotes learners.
 
 use super::*;
 use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
@@ -6,7 +6,8 @@ use crate::core::reconcile::simulation::machine::ServerSet;
 use crate::core::reconcile::simulation::provider_process::server_name;
 
 impl Simulation {
-    /// `backend/k3s/guard.sh`, and k3s until it has data. The error is the state in which the service ends.
+    /// Simulates `backend/k3s/guard.sh`, and the start of k3s up to the point where it has data. If the start fails,
+    /// the error is the resulting state of the service.
     pub(super) fn start_k3s(&mut self, server: ServerId, files: MemberSettings) -> Result<(), ProcessState> {
         let machine = &mut self.machines[server];
         let (history_index, member_id, log_length) = if machine.has_k3s_tombstone {
@@ -51,7 +52,7 @@ impl Simulation {
             .map(|(id, _)| (history, *id))
     }
 
-    /// `k3s_server/stop_joining.sh`.
+    /// Simulates `k3s_server/stop_joining.sh`: removes the server's join permit, and stops k3s if it has no data yet.
     pub(crate) fn cancel_k3s_join(&mut self, server: ServerId) {
         let machine = &mut self.machines[server];
         if self.is_k3s && machine.is_up && machine.join_permit.take().is_some() && machine.data.is_none() {
@@ -59,7 +60,7 @@ impl Simulation {
         }
     }
 
-    /// Now and then the leader's k3s promotes a learner that has caught up.
+    /// Simulates the leader's k3s, which occasionally promotes a learner that has caught up.
     pub(super) fn maybe_promote_k3s_learner(&mut self, history: usize) {
         let learner = self.cluster_histories[history]
             .member_list()
@@ -77,7 +78,7 @@ impl Simulation {
         }
     }
 
-    /// `backend/k3s/observe.sh`.
+    /// Returns the k3s data, permit and service state of a server, as `backend/k3s/observe.sh` would report them.
     pub(crate) fn observe_k3s_server(&self, server: ServerId) -> ObservedServer {
         let machine = &self.machines[server];
         if !machine.is_up {

@@ -6,15 +6,16 @@ use super::Simulation;
 use crate::core::membership::quorum;
 
 impl Simulation {
-    /// etcd's check for a new learner: a quorum must be connected, counting the new member (`isConnectedToQuorumAfterAddingNewMemberSince`).
+    /// Adds a learner, and returns whether it is in the member list afterward. As in etcd, a quorum must be connected,
+    /// counting the new member (`isConnectedToQuorumAfterAddingNewMemberSince`).
     pub(crate) fn add_learner(&mut self, history: usize, server: ServerId, port: u8) -> bool {
         let of = &self.cluster_histories[history];
-        let well = of
+        let healthy = of
             .member_list()
             .keys()
             .filter(|id| self.is_healthy(history, **id))
             .count();
-        let room = of.member_list().len() == 1 || well >= quorum(of.member_list().len() + 1);
+        let room = of.member_list().len() == 1 || healthy >= quorum(of.member_list().len() + 1);
         if of.member_list().values().any(|one| one.server == server) {
             return true;
         }
@@ -35,7 +36,7 @@ impl Simulation {
         })
     }
 
-    /// A learner that has started and caught up becomes a voter.
+    /// Promotes a learner to a voter if it is running and has caught up. Returns whether the promotion was committed.
     pub(crate) fn promote(&mut self, history: usize, id: MemberId) -> bool {
         let length = self.cluster_histories[history].committed_entries;
         let caught_up = self
@@ -49,7 +50,8 @@ impl Simulation {
             })
     }
 
-    /// etcd's check for a removal (`mayRemoveMember`): enough started and active members must remain.
+    /// Removes a member, and returns whether it is absent from the member list afterward. As in etcd
+    /// (`mayRemoveMember`), enough started and active members must remain.
     pub(crate) fn remove_member(&mut self, history: usize, id: MemberId) -> bool {
         let of = &self.cluster_histories[history];
         let Some(own) = of.member_list().get(&id).copied() else {
@@ -59,11 +61,11 @@ impl Simulation {
             let rest: Vec<(MemberId, &MemberEntry)> =
                 voters(of.member_list()).filter(|(other, _)| *other != id).collect();
             let started = rest.iter().filter(|(_, one)| one.has_started).count();
-            let well = rest
+            let healthy = rest
                 .iter()
                 .filter(|(other, _)| self.is_healthy(history, *other))
                 .count();
-            if started < quorum(rest.len()) || (self.is_healthy(history, id) && well < quorum(rest.len())) {
+            if started < quorum(rest.len()) || (self.is_healthy(history, id) && healthy < quorum(rest.len())) {
                 return false;
             }
         }
@@ -77,14 +79,15 @@ impl Simulation {
         removed
     }
 
-    /// The leadership goes to another voter that is well, if there is one.
+    /// Transfers the leadership from the member `from` to a random healthy voter, if there is one. The transfer
+    /// sometimes fails.
     pub(crate) fn move_leader(&mut self, history: usize, from: MemberId) {
         let list = self.cluster_histories[history].member_list();
         let others = voters(list)
             .map(|(id, _)| id)
             .filter(|id| *id != from && self.is_healthy(history, *id));
         let others: Vec<MemberId> = others.collect();
-        // Now and then it does not come about.
+        // Sometimes the transfer fails.
         if self.leader_with_quorum(history).is_none() || others.is_empty() || self.rng.one_in(5) {
             return;
         }

@@ -4,7 +4,8 @@ use super::*;
 use crate::core::reconcile::simulation::call_outcome::CallError;
 
 impl Simulation {
-    /// A start of the service: `etcd/unit/guard.sh`, and then etcd itself.
+    /// Simulates a start of the member's service: first `etcd/unit/guard.sh`, and then etcd itself. A failed start only
+    /// changes the process state; an error is a violated invariant.
     pub(crate) fn start_service(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         let machine = &self.machines[server];
         let Some(files) = machine.installed_settings.filter(|_| machine.is_up) else {
@@ -76,7 +77,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// `restore.sh`: the data is made of the snapshot before the first start, beside the unused permit.
+    /// Simulates `restore.sh`: creates the member's data from the snapshot before the first start, and leaves the
+    /// permit unused.
     pub(crate) fn restore_snapshot(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         let machine = &self.machines[server];
         match (machine.data, machine.bootstrap_permit, machine.installed_settings) {
@@ -91,7 +93,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// The data of a rollback's first member.
+    /// Creates the data of a rollback's first member, as a new single-member cluster. Fails if another server can still
+    /// vote in an old cluster.
     pub(crate) fn restore_as_sole_member(
         &mut self,
         server: ServerId,
@@ -119,7 +122,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// The middle of a script. Fails if the server goes down there.
+    /// Marks a point in the middle of a script at which the server can crash. If a crash is scheduled for the server,
+    /// this takes it down and fails.
     pub(crate) fn crash_if_scheduled(&mut self, server: ServerId) -> Result<(), CallError> {
         if !self.machines[server].crashes_in_next_script {
             return Ok(());
@@ -141,7 +145,8 @@ impl Simulation {
         self.start_service(server)
     }
 
-    /// `existing`: the first member that answers has exactly the list that this one was given.
+    /// Simulates etcd's start with the cluster state `existing`, and returns the new member's log. Returns `None`
+    /// unless the first peer that responds has exactly the members in `listed`.
     fn join_existing_cluster(
         &mut self,
         server: ServerId,
@@ -169,7 +174,7 @@ impl Simulation {
         })
     }
 
-    /// `new`, with the founding permit.
+    /// Simulates etcd's start with the cluster state `new` and a bootstrap permit, and returns the new member's log.
     fn bootstrap_member(
         &mut self,
         server: ServerId,
@@ -182,13 +187,14 @@ impl Simulation {
         {
             return Err(format!("s{server} founds without the data that it is to have"));
         }
-        let founders = machine.bootstrap_peers.clone();
-        let same = |of: &ClusterHistory| of.token == token && of.initial_members == founders && !of.is_defunct;
+        let initial_members = machine.bootstrap_peers.clone();
+        let same = |of: &ClusterHistory| of.token == token && of.initial_members == initial_members && !of.is_defunct;
         let member_id = initial_member_id(server);
         let history_index = match self.cluster_histories.iter().position(same) {
             Some(history_index) => history_index,
             None => {
-                self.cluster_histories.push(ClusterHistory::new(token, &founders));
+                self.cluster_histories
+                    .push(ClusterHistory::new(token, &initial_members));
                 self.cluster_histories.len() - 1
             }
         };

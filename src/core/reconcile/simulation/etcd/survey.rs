@@ -1,10 +1,10 @@
-//! The answers of the members when all of them are asked.
+//! The simulated survey, which queries all members at once.
 
 use super::super::machine::{Machine, ProcessState, ServerId, ServerSet};
 use super::{Simulation, Survey};
 
 impl Simulation {
-    /// Whether a listed member answers with other members than the survey has.
+    /// Whether any listed member that is running has a member list that differs from the survey's.
     pub(crate) fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
         let machines = survey.member_list.values().map(|one| &self.machines[one.server]);
         let mut logs = machines
@@ -18,7 +18,8 @@ impl Simulation {
         })
     }
 
-    /// All members on `servers` are asked, by a member on `own`.
+    /// Queries the members on `servers`, on behalf of the member on `own`. Returns `None` if no voter that is part of a
+    /// quorum responds.
     pub(crate) fn survey(&self, servers: &ServerSet, own: ServerId) -> Option<Survey> {
         let asked = servers.iter().map(|server| (*server, &self.machines[*server]));
         let (copies, answers): (Vec<_>, Vec<_>) = asked
@@ -36,7 +37,7 @@ impl Simulation {
         let history_index = confirmed?.2.history_index;
         let member_list = self.cluster_histories[history_index].member_list().clone();
         let minor = |machine: &Machine| match machine.process_state {
-            ProcessState::Running(wanted) => wanted.minor_version,
+            ProcessState::Running(desired) => desired.minor_version,
             _ => 0,
         };
         Some(Survey {

@@ -8,7 +8,8 @@ use super::Simulation;
 use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
 
 impl Simulation {
-    /// The leader sets the cluster's version, and the members that it reaches convert their data.
+    /// Simulates how the leader sets the cluster's version, and how the members that it reaches convert their data to
+    /// that version.
     pub(super) fn update_cluster_version(&mut self, history: usize) {
         if self.is_k3s || self.leader_with_quorum(history).is_none() {
             return;
@@ -51,14 +52,14 @@ impl Simulation {
         }
     }
 
-    /// The answers of the members on these servers. A member that has no leader does not answer.
+    /// Returns the versions that the members on these servers report. A member without a leader does not respond.
     pub(crate) fn query_versions(
         &self,
         own: ServerId,
         servers: &BTreeSet<ServerId>,
         from: Option<u64>,
     ) -> ClusterVersions {
-        let says = |server: &ServerId| {
+        let report = |server: &ServerId| {
             let machine = &self.machines[*server];
             let (ProcessState::Running(files), Some(log), true) =
                 (machine.process_state, machine.data, machine.knows_leader)
@@ -75,7 +76,7 @@ impl Simulation {
                     .filter(|_| tells),
             })
         };
-        let reports: Vec<MemberVersionReport> = servers.iter().filter_map(says).collect();
+        let reports: Vec<MemberVersionReport> = servers.iter().filter_map(report).collect();
         ClusterVersions {
             unresponsive_count: servers.len() - reports.len(),
             reports,
@@ -87,7 +88,7 @@ impl Simulation {
         }
     }
 
-    /// Begins a downgrade to this minor version, or cancels one.
+    /// Starts a downgrade of the cluster to the minor version `target`, or cancels the downgrade if `target` is `None`.
     pub(crate) fn set_downgrade(&mut self, own: ServerId, target: Option<u64>) -> Result<(), CallError> {
         let history = self.machines[own].data.ok_or(CallError::Unreachable)?.history_index;
         let is_valid =

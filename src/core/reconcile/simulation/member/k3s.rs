@@ -11,10 +11,11 @@ use crate::core::reconcile::member::k3s::ObservedFleet;
 use crate::core::reconcile::simulation::provider_process::parse_server_name;
 
 impl SimulatedMember<'_> {
-    /// `install::start`: files, permit, and a restart.
-    pub(super) fn start_k3s(&self, world: &mut Simulation, start: StartMode) -> Result<(), CallError> {
+    /// Simulates the start of a k3s server by the real backend: writes the files and the permit, and restarts the
+    /// service.
+    pub(super) fn start_k3s(&self, simulation: &mut Simulation, start: StartMode) -> Result<(), CallError> {
         let server = self.plan.server;
-        let machine = &mut world.machines[server];
+        let machine = &mut simulation.machines[server];
         (machine.restart_pending, machine.is_stopped_with_data) = (true, false);
         machine.installed_settings = Some(self.plan.settings);
         machine.configured_peers.clone_from(&self.plan.peer_ports);
@@ -25,13 +26,13 @@ impl SimulatedMember<'_> {
             _ => {}
         }
         machine.is_service_enabled = true;
-        world.crash_if_scheduled(server)?;
-        if let Err(violation) = world.restart_service(server) {
-            world.record_violation(violation);
+        simulation.crash_if_scheduled(server)?;
+        if let Err(violation) = simulation.restart_service(server) {
+            simulation.record_violation(violation);
         }
-        if start == StartMode::Restart && !world.machines[server].is_running() {
-            world.machines[server].failed_restart_by = Some(self.process.id);
-            world.count_event("not back from its restart");
+        if start == StartMode::Restart && !simulation.machines[server].is_running() {
+            simulation.machines[server].failed_restart_by = Some(self.process.id);
+            simulation.count_event("not back from its restart");
             return Err(CallError::StartFailed);
         }
         Ok(())
@@ -40,28 +41,28 @@ impl SimulatedMember<'_> {
 
 #[async_trait]
 impl member::k3s::K3sFleet for SimulatedMember<'_> {
-    /// Each server answers at its own moment.
+    /// Observes all simulated servers, each after its own random delay.
     async fn observe_all_servers(&self) -> ObservedFleet {
-        let seen = self.plan.cluster_servers.iter().map(|server| async {
+        let observation = self.plan.cluster_servers.iter().map(|server| async {
             self.simulation.simulate_latency().await;
             (server_name(*server), self.simulation.lock().observe_k3s_server(*server))
         });
         ObservedFleet {
-            servers: join_all(seen).await.into_iter().collect(),
+            servers: join_all(observation).await.into_iter().collect(),
             shared_options: BTreeMap::new(),
         }
     }
 
     async fn observe_other_servers(&self) -> Vec<OtherServerState> {
         self.simulation.simulate_latency().await;
-        let world = self.simulation.lock();
+        let simulation = self.simulation.lock();
         let others = self
             .plan
             .cluster_servers
             .iter()
             .filter(|other| **other != self.plan.server);
         let others = others
-            .map(|other| &world.machines[*other])
+            .map(|other| &simulation.machines[*other])
             .filter(|machine| machine.is_up && machine.installed_settings.is_some());
         others
             .map(|machine| {
@@ -111,14 +112,14 @@ impl member::k3s::Backend for SimulatedMember<'_> {
     }
 
     async fn wait_until_ready(&self) -> Result<(), CallError> {
-        let ready = |world: &mut Simulation| {
+        let ready = |simulation: &mut Simulation| {
             let votes = self
-                .current_status(world)
-                .is_some_and(|says| says.reported_role == ReportedRole::Voter);
-            world
+                .current_status(simulation)
+                .is_some_and(|report| report.reported_role == ReportedRole::Voter);
+            simulation
                 .tokens_with_observed_quorum
                 .extend(votes.then_some(self.cluster_token));
-            let machine = &mut world.machines[self.plan.server];
+            let machine = &mut simulation.machines[self.plan.server];
             machine.has_bootstrapped_marker |= votes;
             machine.join_permit.take_if(|_| votes);
             machine.restart_pending &= !votes;
@@ -140,12 +141,12 @@ impl member::k3s::Backend for SimulatedMember<'_> {
     }
 
     async fn record_start(&self) -> Result<(), CallError> {
-        self.run_script(|world| {
-            if world.machines[self.plan.server].process_state == Runs::Failed {
+        self.run_script(|simulation| {
+            if simulation.machines[self.plan.server].process_state == Runs::Failed {
                 return Err(CallError::StartFailed);
             }
-            world.count_event("k3s started without a quorum");
-            world.machines[self.plan.server].restart_pending = false;
+            simulation.count_event("k3s started without a quorum");
+            simulation.machines[self.plan.server].restart_pending = false;
             Ok(())
         })
         .await

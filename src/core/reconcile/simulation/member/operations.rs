@@ -3,27 +3,30 @@
 use super::*;
 
 impl SimulatedMember<'_> {
-    /// The log, if the observation reads its start.
-    pub(super) fn readable_log_header(&self, seen: &Machine) -> Option<MemberData> {
-        seen.data.filter(|_| {
-            !seen.is_running() || self.plan.may_have_copied_data || (seen.token.is_none() && !seen.has_foreign_service)
+    /// Returns the member's log in the cases in which a real observation would read the IDs at its start, and `None`
+    /// otherwise.
+    pub(super) fn readable_log_header(&self, observation: &Machine) -> Option<MemberData> {
+        observation.data.filter(|_| {
+            !observation.is_running()
+                || self.plan.may_have_copied_data
+                || (observation.token.is_none() && !observation.has_foreign_service)
         })
     }
 
-    /// Runs a script on the member's server.
+    /// Simulates a script on the member's server: calls `run` after a short delay, and fails if the server is down.
     pub(super) async fn run_script<T>(
         &self,
         run: impl FnOnce(&mut Simulation) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
         self.simulation.simulate_latency().await;
-        let mut world = self.simulation.lock();
-        match world.machines[self.plan.server].is_up {
-            true => run(&mut world),
+        let mut simulation = self.simulation.lock();
+        match simulation.machines[self.plan.server].is_up {
+            true => run(&mut simulation),
             false => Err(CallError::Unreachable),
         }
     }
 
-    /// Asks etcd for a change until the member list shows it.
+    /// Repeats a request to the simulated etcd until the member list shows the change.
     pub(super) async fn retry_until_confirmed(
         &self,
         ask: impl Fn(&mut Simulation) -> Result<bool, InvariantViolation>,
@@ -40,25 +43,26 @@ impl SimulatedMember<'_> {
         change: impl Fn(&mut MemberEntry),
     ) -> Result<(), CallError> {
         let Some(own) = survey.own_id else { return Ok(()) };
-        self.retry_until_confirmed(|world| {
-            let locked = self.holds_cluster_lock(world, survey);
-            world.check_url_update_invariants(self.plan.server, locked)?;
-            Ok(world.commit(survey.history_index, |list| {
+        self.retry_until_confirmed(|simulation| {
+            let locked = self.holds_cluster_lock(simulation, survey);
+            simulation.check_url_update_invariants(self.plan.server, locked)?;
+            Ok(simulation.commit(survey.history_index, |list| {
                 list.get_mut(&own).into_iter().for_each(&change)
             }))
         })
         .await
     }
 
-    pub(super) fn holds_cluster_lock(&self, world: &Simulation, survey: &Survey) -> bool {
-        world.has_lock(survey.history_index, self.process.id)
+    pub(super) fn holds_cluster_lock(&self, simulation: &Simulation, survey: &Survey) -> bool {
+        simulation.has_lock(survey.history_index, self.process.id)
     }
 
-    /// Brings the files into place, then starts the member. A server that goes down in between has the files only.
+    /// Writes the member's files, and then starts the member. A server that goes down in between is left with the files
+    /// but no running member.
     pub(super) fn write_files_and_start(
         &self,
-        world: &mut Simulation,
-        seen: &Machine,
+        simulation: &mut Simulation,
+        observation: &Machine,
         start: StartMode,
         list: Option<&MemberEntries>,
     ) -> Result<(), CallError> {
@@ -68,11 +72,11 @@ impl SimulatedMember<'_> {
             settings,
             ..
         } = self.plan;
-        let authority = world.ca_generation;
-        if std::mem::replace(&mut world.machines[*server].ca_generation, authority) > authority {
-            world.record_violation(format!("s{server} trusts a retired CA again"));
+        let ca = simulation.ca_generation;
+        if std::mem::replace(&mut simulation.machines[*server].ca_generation, ca) > ca {
+            simulation.record_violation(format!("s{server} trusts a retired CA again"));
         }
-        let machine = &mut world.machines[*server];
+        let machine = &mut simulation.machines[*server];
         let starts = matches!(
             start,
             StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData
@@ -84,7 +88,7 @@ impl SimulatedMember<'_> {
                 if machine.bootstrap_permit.is_some() {
                     machine.bootstrap_peers.clone_from(peer_ports);
                 }
-                machine.restart_pending |= start == StartMode::Restart || (starts && !self.is_installed(seen));
+                machine.restart_pending |= start == StartMode::Restart || (starts && !self.is_installed(observation));
                 machine.installed_settings = Some(*settings);
                 machine.set_owner(Some(self.plan.object_id.clone()));
                 machine.configured_peers.clone_from(peer_ports);
@@ -97,43 +101,43 @@ impl SimulatedMember<'_> {
             }
         }
         if start == StartMode::Bootstrap
-            && let Err(violation) = world.restore_snapshot(*server)
+            && let Err(violation) = simulation.restore_snapshot(*server)
         {
-            world.record_violation(violation);
+            simulation.record_violation(violation);
         }
-        world.crash_if_scheduled(*server)?;
-        let ran = world.machines[*server].is_running();
+        simulation.crash_if_scheduled(*server)?;
+        let ran = simulation.machines[*server].is_running();
         let started = match start {
             StartMode::KeepRunning => Ok(()),
-            StartMode::RestartForRaftSnapshot | StartMode::Restart => world.restart_service(*server),
+            StartMode::RestartForRaftSnapshot | StartMode::Restart => simulation.restart_service(*server),
             // systemd may have started it meanwhile, with the files that there were.
             StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData | StartMode::WithOldFiles if ran => {
                 Ok(())
             }
             StartMode::Bootstrap | StartMode::Join | StartMode::ResumeWithData | StartMode::WithOldFiles => {
-                world.start_service(*server)
+                simulation.start_service(*server)
             }
         };
         if let Err(violation) = started {
-            world.record_violation(violation);
+            simulation.record_violation(violation);
         }
-        let machine = &mut world.machines[*server];
+        let machine = &mut simulation.machines[*server];
         if start == StartMode::Restart || (!ran && starts) {
             machine.restart_pending = false;
         }
         if start != StartMode::KeepRunning && !machine.is_running() {
             if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
                 machine.failed_restart_by = Some(self.process.id);
-                world.count_event("not back from its restart");
+                simulation.count_event("not back from its restart");
             }
             return Err(CallError::StartFailed);
         }
         if let (StartMode::RestartForRaftSnapshot, Some(log)) = (start, &mut machine.data) {
             log.has_v3_5_entries = false;
-            world.count_event("snapshot");
+            simulation.count_event("snapshot");
         }
         if start == StartMode::WithOldFiles && self.plan.peer_url_differs {
-            world.count_event("started at its former port");
+            simulation.count_event("started at its former port");
         }
         Ok(())
     }
@@ -144,13 +148,13 @@ impl SimulatedMember<'_> {
             && machine.is_service_enabled
     }
 
-    /// The member's status, if it answers and knows a leader.
-    pub(super) fn current_status(&self, world: &Simulation) -> Option<MemberStatus> {
-        let machine = &world.machines[self.plan.server];
+    /// Returns the member's status, or `None` unless it responds and knows a leader.
+    pub(super) fn current_status(&self, simulation: &Simulation) -> Option<MemberStatus> {
+        let machine = &simulation.machines[self.plan.server];
         let log = machine
             .data_if_running()
             .filter(|_| machine.is_up && machine.knows_leader)?;
-        let own = world.cluster_histories[log.history_index]
+        let own = simulation.cluster_histories[log.history_index]
             .member_list_at(log.log_length)
             .get(&log.member_id)?;
         let reported_role = if own.is_voter {

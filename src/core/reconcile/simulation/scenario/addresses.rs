@@ -1,17 +1,18 @@
-//! A whole cluster whose servers keep their names, and get addresses that would cost its quorum.
+//! Scenarios in which the servers of a healthy cluster keep their names, and get addresses that would break its quorum.
 
 use super::*;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BadAddressChange {
-    /// The new path is closed, and the old one works.
+    /// The network path to the new addresses is blocked, while the old path still works.
     NewPathBlocked,
     /// The addresses lead to other machines, which are empty. The old machines still run.
     PointsAtEmptyMachines,
 }
 
 impl ScenarioRunner {
-    /// The change has to be refused before any view is written. The user then takes it back, and moves one server in each apply.
+    /// Applies an address change that would break the quorum, and checks that it is refused before any view is written.
+    /// The user then reverts it, and moves one server in each apply.
     pub(super) async fn run_bad_address_change(
         &mut self,
         kind: BadAddressChange,

@@ -1,4 +1,5 @@
-//! What each refusal tells its reader to do. Nothing here sees the world. An arm quotes the words that it follows, and has no effect without them.
+//! Maps each refusal to the actions that its message tells the user to take. Nothing here reads the simulation's state.
+//! Each match arm quotes the part of the message that it follows, and has no effect if the message lacks that text.
 
 use crate::core::membership::bootstrap::BootstrapRefusal;
 use crate::core::membership::k3s::K3sChangeRefusal;
@@ -8,7 +9,7 @@ use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::simulation::call_outcome::CallError;
 use crate::core::reconcile::simulation::terraform::PlanRefusal;
 
-/// What the user does before the next apply.
+/// An action that the simulated user takes before the next apply, as an error message advises.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum UserAction {
     FollowRemedy(Remedy),
@@ -18,23 +19,24 @@ pub(super) enum UserAction {
     StopRefusedMember,
     SetVersion(u64),
     RevertVersion,
-    /// Gives the refused member the port and the version that it had.
+    /// Reverts the refused member to its previous port and version.
     RevertSettings,
-    /// Puts the servers that the plan removes back, with members.
+    /// Puts the servers that the plan removes back into the configuration, with their members.
     RestoreRemovedServers,
     RestoreServerIfDown,
     RevertServers,
     /// Removes the servers without a member from `servers`.
     RemoveServersWithoutMember,
-    /// Removes the new servers, if the next apply does not restart these members either.
+    /// Removes the new servers from the configuration, if the next apply also fails to restart the named members.
     PostponeJoins(Vec<String>),
-    /// `terraform state rm` of the members with a deposed object.
+    /// Runs `terraform state rm` for the members that have a deposed object.
     RemoveDeposedFromState,
     /// Follows the advice about the data of the refused member.
     RepairData,
 }
 
-/// The texts of these are in `blocks`.
+/// Returns the actions that a refused plan advises. The messages of these refusals are in `blocks`, so their text is
+/// not checked here.
 pub(super) fn actions_for_plan_refusal(refused: PlanRefusal) -> Vec<UserAction> {
     match refused {
         PlanRefusal::JoinRefused(refusal) => vec![UserAction::FollowRemedy(refusal.remedy())],
@@ -78,7 +80,7 @@ fn actions_advised_by(refusal: &impl ToString, quotes: ActionsByQuote) -> Vec<Us
     let remedies = [Remedy::PostponeRemoval, Remedy::AddMemberResources].into_iter();
     let remedies = remedies.filter(|remedy| text.contains(&remedy.to_string()));
     found
-        .map(|(_, deed)| deed)
+        .map(|(_, action)| action)
         .chain(remedies.map(UserAction::FollowRemedy))
         .collect()
 }
@@ -147,7 +149,7 @@ fn member_refusal_advice(refusal: &MemberRefusal) -> ActionsByQuote {
         NoPeerToJoinThrough
         | QuorumLostAtNewAddresses
         | K3s(K3sChangeRefusal::MemberListUnconfirmed | K3sChangeRefusal::BootstrapInProgress(_)) => vec![],
-        // Their causes have ended or are not simulated, so one that lasts is a circle.
+        // Their causes have ended or are not simulated, so one that lasts is a dead end.
         ForeignData
         | DataDiskUnmounted(_)
         | RunsOnOtherMachine

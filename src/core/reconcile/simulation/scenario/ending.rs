@@ -1,4 +1,5 @@
-//! How a story ends: all faults go, the user applies until nothing changes any more, and takes the whole cluster down.
+//! How a scenario ends: all faults are removed, the user applies until nothing changes anymore, and then destroys the
+//! cluster.
 
 use super::{ApplyOutcome, MAX_SERVERS, ScenarioRunner, power_on, wipe_data};
 use crate::core::membership::k3s::{K3sChangeRefusal, K3sRefusal};
@@ -11,7 +12,8 @@ use crate::core::reconcile::simulation::machine::{ProcessState as Runs, ServerId
 use crate::core::reconcile::simulation::terraform::{PlanRefusal, Replacements};
 
 impl ScenarioRunner {
-    /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
+    /// Removes all faults, lets the simulated user follow the remedies to a healthy cluster, and then applies the
+    /// desired configuration again. Returns the final outcome.
     pub(super) async fn heal_and_converge(&mut self) -> Result<ApplyOutcome, InvariantViolation> {
         self.remove_all_faults();
         self.let_cluster_settle()?;
@@ -44,12 +46,13 @@ impl ScenarioRunner {
         Ok(ApplyOutcome::ConvergedAfterRemedies(Box::new(refused)))
     }
 
-    /// Whether the remedies have to lead out.
+    /// Whether enough data has survived that the advised remedies must lead to a healthy cluster: a quorum's data, or
+    /// for etcd the data of one member.
     fn is_recoverable(&self) -> bool {
-        let (can_live, world) = (self.quorum_has_intact_data(), self.simulation());
+        let (can_live, simulation) = (self.quorum_has_intact_data(), self.simulation());
         let survives = |server: ServerId| {
-            world.machines[server].intact_data().is_some_and(|log| {
-                let of = &world.cluster_histories[log.history_index];
+            simulation.machines[server].intact_data().is_some_and(|log| {
+                let of = &simulation.cluster_histories[log.history_index];
                 let is_member = of
                     .member_list()
                     .get(&log.member_id)
@@ -57,7 +60,7 @@ impl ScenarioRunner {
                 of.ever_had_leader && !of.is_defunct && is_member && log.log_length > 0
             })
         };
-        can_live || (!world.is_k3s && self.state.servers().into_iter().any(survives))
+        can_live || (!simulation.is_k3s && self.state.servers().into_iter().any(survives))
     }
 
     pub(super) fn check_recovery_is_needed(&self) -> Result<(), InvariantViolation> {
@@ -75,23 +78,27 @@ impl ScenarioRunner {
     }
 
     fn only_learners_have_intact_data(&self) -> bool {
-        let world = self.simulation();
-        let mut logs = world.machines.iter().filter_map(|machine| machine.intact_data());
+        let simulation = self.simulation();
+        let mut logs = simulation.machines.iter().filter_map(|machine| machine.intact_data());
         logs.all(|log| {
-            voters(world.cluster_histories[log.history_index].member_list()).all(|(id, _)| id != log.member_id)
+            voters(simulation.cluster_histories[log.history_index].member_list()).all(|(id, _)| id != log.member_id)
         })
     }
 
     fn has_outdated_member_list(&self) -> bool {
-        let world = self.simulation();
-        let mut logs = world.machines.iter().filter_map(|machine| machine.data_if_running());
+        let simulation = self.simulation();
+        let mut logs = simulation
+            .machines
+            .iter()
+            .filter_map(|machine| machine.data_if_running());
         logs.any(|log| {
-            world.cluster_histories[log.history_index].member_list_at(log.log_length)
-                != world.cluster_histories[log.history_index].member_list()
+            simulation.cluster_histories[log.history_index].member_list_at(log.log_length)
+                != simulation.cluster_histories[log.history_index].member_list()
         })
     }
 
-    /// No server has data, and each waits for another. Which of them runs out of time differs between applies.
+    /// Whether the k3s servers are stuck because none has data, and each waits for another one to bootstrap. Which of
+    /// them times out differs between applies.
     fn awaits_lost_initial_member(&self, end: &ApplyOutcome) -> bool {
         let waits = |(_, why): &(_, CallError)| {
             matches!(
@@ -100,10 +107,10 @@ impl ScenarioRunner {
                     | CallError::MemberRefused(member::MemberRefusal::K3s(K3sChangeRefusal::BootstrapInProgress(_)))
             )
         };
-        let world = self.simulation();
-        world.is_k3s
-            && world.cluster_histories.iter().any(|of| of.ever_had_leader)
-            && world.machines.iter().all(|machine| machine.data.is_none())
+        let simulation = self.simulation();
+        simulation.is_k3s
+            && simulation.cluster_histories.iter().any(|of| of.ever_had_leader)
+            && simulation.machines.iter().all(|machine| machine.data.is_none())
             && matches!(end, ApplyOutcome::ApplyFailed(all) if !all.is_empty() && all.iter().all(waits))
     }
 
@@ -117,10 +124,11 @@ impl ScenarioRunner {
     }
 
     fn has_damaged_member_with_old_state(&self) -> bool {
-        let world = self.simulation();
-        let listed = world.listed_servers();
+        let simulation = self.simulation();
+        let listed = simulation.listed_servers();
         listed.iter().any(|at| {
-            let is_damaged = world.machines[*at].data.is_some() && world.machines[*at].intact_data().is_none();
+            let is_damaged =
+                simulation.machines[*at].data.is_some() && simulation.machines[*at].intact_data().is_none();
             is_damaged
                 && self.state.member_servers().contains(at)
                 && listed
@@ -130,12 +138,17 @@ impl ScenarioRunner {
     }
 
     fn swaps_all_running_members(&self, last: &ApplyOutcome) -> bool {
-        let world = self.simulation();
+        let simulation = self.simulation();
         matches!(last, ApplyOutcome::PlanRefused(PlanRefusal::NeedsTwoApplies { .. }))
-            && !self.config.servers.iter().any(|at| world.machines[*at].is_running())
+            && !self
+                .config
+                .servers
+                .iter()
+                .any(|at| simulation.machines[*at].is_running())
     }
 
-    /// The name of a known circle, or a description of any other.
+    /// Returns the name of the known dead end that the remedies have led into, or a description if the dead end is
+    /// unknown.
     pub(super) fn describe_dead_end(&self, last: &ApplyOutcome) -> InvariantViolation {
         let remedy = self.state.quorum_remedy(&self.simulation());
         let name = match &remedy {
@@ -165,21 +178,22 @@ impl ScenarioRunner {
     }
 
     pub(super) fn remove_all_faults(&self) {
-        let mut world = self.simulation();
+        let mut simulation = self.simulation();
         for server in 0..MAX_SERVERS {
-            let machine = &mut world.machines[server];
+            let machine = &mut simulation.machines[server];
             (
                 machine.crashes_in_next_script,
                 machine.is_disk_full,
                 machine.is_peer_port_taken,
             ) = (false, false, false);
-            world.machines[server].network_partition = 0;
-            power_on(&mut world, server);
+            simulation.machines[server].network_partition = 0;
+            power_on(&mut simulation, server);
         }
-        world.fault_count += 1;
+        simulation.fault_count += 1;
     }
 
-    /// The user applies the same until nothing changes any more, and does what each plan says of copied data.
+    /// Applies the same configuration until nothing changes anymore, and follows each plan's advice about copied data.
+    /// Returns the last outcome.
     pub(super) async fn converge(&mut self) -> Result<ApplyOutcome, InvariantViolation> {
         loop {
             let end = self.apply_until_settled().await?;
@@ -192,14 +206,17 @@ impl ScenarioRunner {
         }
     }
 
-    /// The servers with another one's data, and those.
+    /// Returns a pair for each server that has a copy of another member's data: that server, and the server of the
+    /// original.
     fn copies_with_originals(&self) -> Vec<(ServerId, ServerId)> {
-        let world = self.simulation();
+        let simulation = self.simulation();
         let original = |copy: ServerId| {
-            let log = world.machines[copy].data.filter(|_| world.has_copied_data(copy))?;
+            let log = simulation.machines[copy]
+                .data
+                .filter(|_| simulation.has_copied_data(copy))?;
             Some((
                 copy,
-                world.cluster_histories[log.history_index]
+                simulation.cluster_histories[log.history_index]
                     .member_list()
                     .get(&log.member_id)?
                     .server,
@@ -208,7 +225,8 @@ impl ScenarioRunner {
         (0..MAX_SERVERS).filter_map(original).collect()
     }
 
-    /// `Damage::advice` in the messages about these servers. Returns whether that helped.
+    /// Follows the advice that the messages give about copied data on the `named` servers. Returns whether that changed
+    /// which servers have copies.
     pub(super) async fn repair_copied_data(&mut self, named: &ServerSet) -> Result<bool, InvariantViolation> {
         let copies = self.copies_with_originals();
         for (copy, original) in &copies {
@@ -219,20 +237,20 @@ impl ScenarioRunner {
             }
             if self.copy_runs_instead_of_original(*copy, *original) {
                 let starts = {
-                    let mut world = self.simulation();
-                    world.count_event("copy moved back");
-                    world.machines[*copy].set_process_state(Runs::Stopped);
-                    world.machines[*original].data = world.machines[*copy].data.take();
-                    world.start_service(*original)?;
-                    world.machines[*original].is_running()
+                    let mut simulation = self.simulation();
+                    simulation.count_event("copy moved back");
+                    simulation.machines[*copy].set_process_state(Runs::Stopped);
+                    simulation.machines[*original].data = simulation.machines[*copy].data.take();
+                    simulation.start_service(*original)?;
+                    simulation.machines[*original].is_running()
                 };
                 if !starts {
                     self.replace_member(*original, "copy too old for its member").await?;
                 }
             } else if !self.state.member_state_lists_server(*copy, *original) {
-                let mut world = self.simulation();
-                world.count_event("copy moved away");
-                wipe_data(&mut world, *copy);
+                let mut simulation = self.simulation();
+                simulation.count_event("copy moved away");
+                wipe_data(&mut simulation, *copy);
             } else {
                 self.replace_member(*copy, "copy replaced").await?;
             }
@@ -241,7 +259,8 @@ impl ScenarioRunner {
         Ok(self.copies_with_originals() != copies)
     }
 
-    /// `-replace`, if the plan allows it.
+    /// Applies with `-replace` for the member on `server`, unless the plan is refused. `note` is the event to count for
+    /// the coverage checks.
     pub(super) async fn replace_member(
         &mut self,
         server: ServerId,
@@ -258,15 +277,16 @@ impl ScenarioRunner {
         Ok(())
     }
 
-    /// An object whose successor was not created any more is deleted first, and that may need members that are down. They are mended alone
-    /// (`-target`). Returns whether that helped.
+    /// Applies only the members without a deposed object, as with `-target`, and returns whether more members are
+    /// healthy afterward. Terraform first deletes a deposed object whose successor was never created, and that delete
+    /// may need members that are down.
     pub(super) async fn repair_non_deposed_members(&mut self) -> Result<bool, InvariantViolation> {
         if !self.state.has_deposed() {
             return Ok(false);
         }
-        let healthy = |stage: &Self| {
-            let world = stage.simulation();
-            let machines = world.machines.iter();
+        let healthy = |runner: &Self| {
+            let simulation = runner.simulation();
+            let machines = simulation.machines.iter();
             machines
                 .filter(|machine| machine.is_running() && machine.knows_leader)
                 .count()
@@ -281,14 +301,15 @@ impl ScenarioRunner {
         Ok(healthy(self) > before)
     }
 
-    /// Whether the copy runs in place of its original.
+    /// Whether the server with the copied data is running, while the original server is stopped and still has its data.
     fn copy_runs_instead_of_original(&self, copy: ServerId, original: ServerId) -> bool {
-        let world = self.simulation();
-        let (copy, original) = (&world.machines[copy], &world.machines[original]);
+        let simulation = self.simulation();
+        let (copy, original) = (&simulation.machines[copy], &simulation.machines[original]);
         copy.is_running() && !original.is_running() && original.data.is_some()
     }
 
-    /// One plan, and its apply if it has changes. An apply that succeeds ends as refused for no reason.
+    /// Plans once, and applies the plan if it has changes. A successful apply returns [`ApplyOutcome::ApplyFailed`]
+    /// with an empty list of errors.
     pub(super) async fn apply_once(&mut self) -> Result<ApplyOutcome, InvariantViolation> {
         self.let_cluster_settle()?;
         let can_live = self.quorum_has_intact_data();
@@ -337,17 +358,21 @@ impl ScenarioRunner {
         }
     }
 
-    /// The configured members exist, vote, and run the configured files.
+    /// Checks that all configured members exist, are voters, and run with the configured settings.
     fn check_converged(&self) -> Result<(), InvariantViolation> {
-        let world = self.simulation();
-        let of = world
+        let simulation = self.simulation();
+        let of = simulation
             .cluster_histories
             .iter()
             .find(|of| of.ever_had_leader && !of.is_defunct);
         let Some(of) = of else {
-            // A founding waits for members that the configuration does not have yet.
-            let founders = world.cluster_histories.iter().map(|of| of.initial_members.len()).max();
-            if founders.is_some_and(|founders| self.config.members.len() < quorum(founders)) {
+            // A bootstrap waits for members that the configuration does not have yet.
+            let initial_members = simulation
+                .cluster_histories
+                .iter()
+                .map(|of| of.initial_members.len())
+                .max();
+            if initial_members.is_some_and(|initial_members| self.config.members.len() < quorum(initial_members)) {
                 return Ok(());
             }
             return Err("nothing is to be done, and there is no cluster".to_owned());
@@ -361,12 +386,12 @@ impl ScenarioRunner {
             ));
         }
         let runs = |server: &ServerId| {
-            world.machines[*server].process_state == Runs::Running(self.config.settings_for(*server))
+            simulation.machines[*server].process_state == Runs::Running(self.config.settings_for(*server))
         };
         if let Some(other) = self.config.members.iter().find(|server| !runs(server)) {
             return Err(format!(
                 "nothing is to be done, and s{other} is {:?}",
-                world.machines[*other].process_state
+                simulation.machines[*other].process_state
             ));
         }
         Ok(())
@@ -380,7 +405,8 @@ impl ScenarioRunner {
         1 + self.simulation().fault_count % 10
     }
 
-    /// The whole cluster is destroyed, without questions.
+    /// Destroys the whole cluster, and checks that the destroy is not refused and completes. Some attempts are killed
+    /// first.
     pub(super) async fn destroy_cluster(&mut self) -> Result<(), InvariantViolation> {
         self.simulation().is_tearing_down = true;
         let known = self.state.member_servers();
@@ -404,18 +430,18 @@ impl ScenarioRunner {
             if self.state.is_empty() {
                 return Ok(());
             }
-            // A founding that was cut off is brought to its end first. And without a quorum, processes that don't know what the others
-            // are asked for can't tell that everybody leaves.
-            let world = self.simulation();
-            let founded = world.cluster_histories.iter().any(|of| of.ever_had_leader);
-            let blind = !founded || (self.process_count > 1 && !lived);
+            // An interrupted bootstrap is completed first. And without a quorum, processes that don't know each other's
+            // calls can't tell that all members leave.
+            let simulation = self.simulation();
+            let bootstrapped = simulation.cluster_histories.iter().any(|of| of.ever_had_leader);
+            let blind = !bootstrapped || (self.process_count > 1 && !lived);
             let unfounded =
                 |why: &CallError| blind && *why == CallError::MemberRemovalRefused(leaving::LeavingRefusal::NoQuorum);
             // And members that no state knows of are the user's: taken over by an apply, or taken away.
-            let holds = |server: &ServerId| world.machines[*server].data.is_some();
-            let mut holding = (0..MAX_SERVERS).filter(holds).chain(world.listed_servers());
-            let strangers =
-                holding.any(|server| !known.contains(&server) || world.servers_skipped_by_delete.contains(&server));
+            let holds = |server: &ServerId| simulation.machines[*server].data.is_some();
+            let mut contents = (0..MAX_SERVERS).filter(holds).chain(simulation.listed_servers());
+            let strangers = contents
+                .any(|server| !known.contains(&server) || simulation.servers_skipped_by_delete.contains(&server));
             let mut failed = run.failed_calls.iter();
             if strangers || failed.any(|(_, why)| needs_config_change(why) || unfounded(why)) {
                 return Ok(());
@@ -425,7 +451,7 @@ impl ScenarioRunner {
     }
 }
 
-/// Whether the configuration can't be reached in one step, or at all.
+/// Whether the outcome shows that the configuration can't be reached in one apply, or at all.
 fn needs_intermediate_config(end: &ApplyOutcome) -> bool {
     match end {
         ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_) => false,
@@ -450,7 +476,8 @@ fn needs_config_change(why: &CallError) -> bool {
         ),
         CallError::MemberRemovalRefused(refusal) => matches!(refusal, leaving::LeavingRefusal::LastMember),
         CallError::BootstrapRefused(refusals) => refusals.iter().any(|one| match one {
-            // The server was down when a previous cluster was destroyed. That destroy gave the command that clears it.
+            // The server was down when a previous cluster was destroyed. That destroy gave the command that cleans it
+            // up.
             bootstrap::BootstrapRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
             other => *other == bootstrap::BootstrapRefusal::PermitLost,
         }),

@@ -1,4 +1,5 @@
-//! Adoption, recovery and actions. They begin with a whole cluster, meet faults, and must end with a whole cluster.
+//! Special events such as adoption, recovery and maintenance actions. Each begins with a healthy cluster, meets faults,
+//! and must end with a healthy cluster.
 
 use super::*;
 use crate::core::membership::recovery;
@@ -11,43 +12,52 @@ use crate::core::reconcile::simulation::maintenance::ActionBackend;
 use crate::core::reconcile::simulation::provider_process::{ProviderProcess, server_name};
 use crate::core::reconcile::simulation::recover::RecoveryBackend;
 
-/// An act that is no ordinary change of the configuration.
+/// A scenario step that is not an ordinary change of the configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
-    /// The members run under a foreign service, and were imported. If the act changes options, the new service can't start with them.
+    /// The members run under a service that the provider did not create, and were imported. If the step changes
+    /// options, the provider's service can't start with them.
     Adoption,
-    /// The servers of these bits are gone for good, and the user asks for a recovery.
+    /// The servers in this bit mask are permanently lost, and the user requests a recovery.
     RecoveryAfterLoss(u16),
-    /// The user rolls back to a snapshot. The servers of these bits are gone for good. If that is all, new ones come.
+    /// The user rolls back to a snapshot. The servers in this bit mask are permanently lost. If all servers are lost,
+    /// new ones replace them.
     Rollback(u16),
-    /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
+    /// Between two runs, the servers in this bit mask are reinstalled and lose their data volumes. This can happen at
+    /// any stage of the cluster.
     Reinstall(u16),
-    /// The servers of these bits keep their data, and something else happens to them.
+    /// A disk incident hits the servers in this bit mask, but their data survives.
     DiskIncident(DiskIncident, u16),
-    /// One value of a member differs, and the user applies the act's changes. The number chooses the member.
+    /// One value in a member's database is corrupted, and the user applies the step's changes. The number selects the
+    /// member.
     CorruptMember(usize),
-    /// The cluster grows or gets another CA, and the user applies the act's changes with the state from before.
+    /// The cluster grows or gets a new CA, and the user then applies the step's changes with the Terraform state from
+    /// before that.
     OutdatedState { rotates_ca: bool },
-    /// New members can't join as they are, and the user replaces one.
+    /// Something keeps new members from joining, and the user replaces a member anyway.
     BlockedJoin(blocked_joins::JoinBlocker),
-    /// The servers of these bits get new addresses that would cost the quorum.
+    /// The servers in this bit mask get new addresses that would break the quorum.
     BadAddressChange(addresses::BadAddressChange, u16),
     /// The WAL of every running member is deleted, and the user changes an option.
     WalDeleted,
     /// Two calls of `etcd_restart` run at the same time.
     ConcurrentRestarts,
-    /// `etcd_defragment` runs beside `etcd_restart`.
+    /// The actions `etcd_defragment` and `etcd_restart` run at the same time.
     DefragmentDuringRestart,
 }
 
 impl ScenarioRunner {
-    pub(super) async fn run_event(&mut self, event: Event, act: &ScenarioStep) -> Result<(), InvariantViolation> {
+    pub(super) async fn run_event(
+        &mut self,
+        event: Event,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
         if let Event::Reinstall(mask) = event {
             self.log_event(|| format!("{event:?}"));
             servers_from_mask(mask)
                 .into_iter()
                 .for_each(|server| reinstall(&mut self.simulation(), server));
-            return self.apply_step(act).await;
+            return self.apply_step(scenario_step).await;
         }
         let end = self.heal_and_converge().await?;
         self.convergence_rounds = 0;
@@ -63,9 +73,11 @@ impl ScenarioRunner {
         };
         self.log_event(|| format!("{event:?}"));
         match event {
-            Event::CorruptMember(member) => return self.run_corrupt_member_event(member, act).await,
-            Event::OutdatedState { rotates_ca } => return self.run_outdated_state_event(rotates_ca, act).await,
-            Event::BlockedJoin(hindrance) => return self.run_blocked_join_event(hindrance, act).await,
+            Event::CorruptMember(member) => return self.run_corrupt_member_event(member, scenario_step).await,
+            Event::OutdatedState { rotates_ca } => {
+                return self.run_outdated_state_event(rotates_ca, scenario_step).await;
+            }
+            Event::BlockedJoin(blocker) => return self.run_blocked_join_event(blocker, scenario_step).await,
             _ => {}
         }
         // These need the user.
@@ -75,37 +87,41 @@ impl ScenarioRunner {
                 Fault::WipeData(_) | Fault::CorruptDataFiles(_) | Fault::CopyData(..) | Fault::StopService(_)
             )
         };
-        let cannot_start = matches!(event, Event::Adoption) && act.changes_options;
-        let act = ScenarioStep {
+        let cannot_start = matches!(event, Event::Adoption) && scenario_step.changes_options;
+        let scenario_step = ScenarioStep {
             changes_options: cannot_start,
             new_options_are_invalid: cannot_start,
-            parallelism: act.parallelism,
-            killed_at_step: act.killed_at_step,
-            interrupted_at_step: act.interrupted_at_step,
-            faults: act.faults.iter().copied().filter(passes).collect(),
+            parallelism: scenario_step.parallelism,
+            killed_at_step: scenario_step.killed_at_step,
+            interrupted_at_step: scenario_step.interrupted_at_step,
+            faults: scenario_step.faults.iter().copied().filter(passes).collect(),
             ..ScenarioStep::default()
         };
         match event {
-            Event::Adoption => self.run_adoption_event(history, &act).await,
+            Event::Adoption => self.run_adoption_event(history, &scenario_step).await,
             Event::RecoveryAfterLoss(lost) => {
-                self.run_recovery_event(history, &servers_from_mask(lost) & &self.config.servers, &act)
+                self.run_recovery_event(history, &servers_from_mask(lost) & &self.config.servers, &scenario_step)
                     .await
             }
             Event::Rollback(lost) => {
-                self.run_rollback_event(history, &servers_from_mask(lost) & &self.config.servers, &act)
+                self.run_rollback_event(history, &servers_from_mask(lost) & &self.config.servers, &scenario_step)
                     .await
             }
-            Event::DiskIncident(mishap, mask) => {
-                self.run_disk_incident_event(history, (mishap, &servers_from_mask(mask) & &self.config.servers), &act)
-                    .await
+            Event::DiskIncident(incident, mask) => {
+                self.run_disk_incident_event(
+                    history,
+                    (incident, &servers_from_mask(mask) & &self.config.servers),
+                    &scenario_step,
+                )
+                .await
             }
             Event::BadAddressChange(kind, mask) => {
                 self.run_bad_address_change(kind, &servers_from_mask(mask) & &self.config.servers)
                     .await
             }
-            Event::WalDeleted => self.run_wal_deleted_event(act.parallelism).await,
+            Event::WalDeleted => self.run_wal_deleted_event(scenario_step.parallelism).await,
             Event::ConcurrentRestarts | Event::DefragmentDuringRestart => {
-                self.run_concurrent_actions(event, &act).await
+                self.run_concurrent_actions(event, &scenario_step).await
             }
             Event::Reinstall(_) | Event::CorruptMember(_) | Event::OutdatedState { .. } | Event::BlockedJoin(_) => {
                 Ok(())
@@ -113,8 +129,13 @@ impl ScenarioRunner {
         }
     }
 
-    /// The second call restarts all members too. If the story has two processes, only the cluster's lock orders the calls.
-    async fn run_concurrent_actions(&mut self, event: Event, act: &ScenarioStep) -> Result<(), InvariantViolation> {
+    /// Runs a restart or a defragmentation concurrently with a second call that restarts all members, and checks the
+    /// outcomes. If the scenario has two processes, only the cluster's lock orders the calls.
+    async fn run_concurrent_actions(
+        &mut self,
+        event: Event,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
         self.last_token += 1;
         let processes = (0..self.process_count as u32).map(|number| ProviderProcess::new(self.last_token * 8 + number));
         let processes: Vec<ProviderProcess> = processes.collect();
@@ -139,26 +160,34 @@ impl ScenarioRunner {
             )
         };
         let stopped = async {
-            if let Some(step) = act.interrupted_at_step {
+            if let Some(step) = scenario_step.interrupted_at_step {
                 tokio::time::sleep(time_of_step(step)).await;
                 limits.stop_token.cancel();
             }
         };
-        let both = tokio::time::timeout(act.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step), both);
+        let both = tokio::time::timeout(
+            scenario_step.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
+            both,
+        );
         let (ended, ..) = self
-            .run_with_background_events(async { tokio::join!(both, self.inject_scheduled_faults(act), stopped) })
+            .run_with_background_events(async {
+                tokio::join!(both, self.inject_scheduled_faults(scenario_step), stopped)
+            })
             .await?;
         self.simulation()
             .killed_processes
             .extend(processes.iter().map(|process| process.id));
-        let undisturbed = act.faults.is_empty() && act.interrupted_at_step.is_none() && act.killed_at_step.is_none();
+        let undisturbed = scenario_step.faults.is_empty()
+            && scenario_step.interrupted_at_step.is_none()
+            && scenario_step.killed_at_step.is_none();
         let outcomes = ended.map_or_else(|_| Vec::new(), |(first, second)| vec![first, second]);
         for (call, outcome) in calls.iter().zip(outcomes) {
             let mut paused = call.paused_servers.lock().unwrap().clone();
             paused.sort_unstable();
             match outcome {
                 Ok(()) if paused.iter().eq(call.servers) => self.simulation().count_event("all paused by an action"),
-                // A call fails at once if its survey finds no quorum. A small cluster has none while the other call pauses a member.
+                // A call fails at once if its survey finds no quorum. A small cluster has none while the other call
+                // pauses a member.
                 Err(MaintenanceError::NoQuorum)
                     if call.servers.len() < 3 || self.simulation().event_counts.contains_key("leader restarted") => {}
                 Err(_) if !undisturbed => self.simulation().count_event("an action ended early"),
@@ -172,7 +201,7 @@ impl ScenarioRunner {
     }
 
     async fn run_wal_deleted_event(&mut self, parallelism: usize) -> Result<(), InvariantViolation> {
-        let (members, wanted) = (self.config.members.clone(), self.config.member_settings);
+        let (members, desired) = (self.config.members.clone(), self.config.member_settings);
         members
             .iter()
             .for_each(|at| self.simulation().machines[*at].wal_deleted = true);
@@ -182,7 +211,7 @@ impl ScenarioRunner {
             ..ScenarioStep::default()
         })
         .await?;
-        self.config.member_settings = wanted;
+        self.config.member_settings = desired;
         // "Restart the service of one such member and apply."
         for server in members {
             if !self.simulation().machines[server].wal_deleted {
@@ -195,7 +224,11 @@ impl ScenarioRunner {
         Ok(())
     }
 
-    async fn run_adoption_event(&mut self, history: usize, act: &ScenarioStep) -> Result<(), InvariantViolation> {
+    async fn run_adoption_event(
+        &mut self,
+        history: usize,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
         let before = self.simulation().cluster_histories[history].member_list().clone();
         if !self.simulation().commit(history, |list| {
             list.values_mut().for_each(|one| one.has_pre_adoption_url = true)
@@ -206,8 +239,10 @@ impl ScenarioRunner {
             let machine = &mut self.simulation().machines[*server];
             (machine.has_foreign_service, machine.token, machine.owning_object) = (true, None, None);
         }
-        self.apply_step(act).await?;
-        let undisturbed = act.faults.is_empty() && act.interrupted_at_step.is_none() && act.killed_at_step.is_none();
+        self.apply_step(scenario_step).await?;
+        let undisturbed = scenario_step.faults.is_empty()
+            && scenario_step.interrupted_at_step.is_none()
+            && scenario_step.killed_at_step.is_none();
         if undisturbed
             && self
                 .config
@@ -226,7 +261,8 @@ impl ScenarioRunner {
         }
     }
 
-    /// An apply with a `recovery`. `lost` are voters that the state lacks.
+    /// Simulates an apply with a `recovery` from `survivor`. `lost` names the voters that Terraform's state lacks. The
+    /// inner result is that of the recovery.
     pub(super) async fn apply_recovery(
         &mut self,
         survivor: ServerId,
@@ -234,11 +270,11 @@ impl ScenarioRunner {
     ) -> Result<Result<(), recovering::RecoveryError>, InvariantViolation> {
         self.last_token += 1;
         self.completed_applies.set(self.completed_applies.get() + 1);
-        let (world, servers) = (self.simulation.clone(), self.state.servers());
+        let (simulation, servers) = (self.simulation.clone(), self.state.servers());
         let old_history_index = self.simulation().machines[survivor]
             .data
             .map_or(0, |log| log.history_index);
-        let wanted = recovery::RecoveryRequest {
+        let desired = recovery::RecoveryRequest {
             old_token: self.state.token().unwrap_or_default().to_string(),
             new_token: self.last_token.to_string(),
             survivor: server_name(survivor),
@@ -246,18 +282,18 @@ impl ScenarioRunner {
             removed_servers: [].into(),
         };
         let backend = RecoveryBackend {
-            simulation: &world,
+            simulation: &simulation,
             servers: servers.clone(),
             lost_servers,
             survivor,
             old_history_index,
             new_token: self.last_token,
         };
-        let mut outcome = self.run_with_background_events(recover(&backend, &wanted)).await?;
+        let mut outcome = self.run_with_background_events(recover(&backend, &desired)).await?;
         if matches!(outcome, Err(recovering::RecoveryError::SurvivorStepFailed(_))) {
             // "Apply again: the recovery continues from this step."
             self.completed_applies.set(self.completed_applies.get() + 1);
-            outcome = self.run_with_background_events(recover(&backend, &wanted)).await?;
+            outcome = self.run_with_background_events(recover(&backend, &desired)).await?;
         }
         self.log_event(|| format!("recovery from s{survivor}: {outcome:?}"));
         if outcome.is_ok() {
@@ -273,14 +309,16 @@ impl ScenarioRunner {
         Ok(outcome)
     }
 
-    /// Servers with files of the old cluster are refused, so the user installs them again.
+    /// Resets all machines outside `servers`, as the user would reinstall them, since servers with files of the old
+    /// cluster are refused.
     pub(super) fn reinstall_other_machines(&self, servers: &ServerSet) {
         for server in (0..MAX_SERVERS).filter(|server| !servers.contains(server)) {
             self.simulation().machines[server] = Machine::new();
         }
     }
 
-    /// No delete with a state from before a recovery may touch the recovered cluster.
+    /// Runs a destroy with a Terraform state from before a recovery, and checks that it stops no member of the
+    /// recovered cluster.
     pub(super) async fn check_destroy_with_old_state(
         &mut self,
         older: TerraformState,
@@ -290,12 +328,12 @@ impl ScenarioRunner {
             self.run_to_completion(run).await?;
         }
         self.state = newer;
-        let world = self.simulation();
+        let simulation = self.simulation();
         match self
             .config
             .members
             .iter()
-            .find(|server| !world.machines[**server].is_running())
+            .find(|server| !simulation.machines[**server].is_running())
         {
             Some(server) => Err(format!("a destroy with an older state has stopped s{server}")),
             None => Ok(()),
@@ -306,14 +344,14 @@ impl ScenarioRunner {
         &mut self,
         old_history_index: usize,
         lost_servers: ServerSet,
-        act: &ScenarioStep,
+        scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let (left, world) = (&self.config.servers - &lost_servers, self.simulation.clone());
+        let (left, simulation) = (&self.config.servers - &lost_servers, self.simulation.clone());
         let (Some(&survivor), Some(before)) = (left.last(), self.state.token()) else {
             return Ok(());
         };
         self.last_token += 1;
-        let wanted = recovery::RecoveryRequest {
+        let desired = recovery::RecoveryRequest {
             old_token: before.to_string(),
             new_token: self.last_token.to_string(),
             survivor: server_name(survivor),
@@ -321,7 +359,7 @@ impl ScenarioRunner {
             removed_servers: [].into(),
         };
         let backend = RecoveryBackend {
-            simulation: &world,
+            simulation: &simulation,
             servers: self.config.servers.clone(),
             lost_servers,
             survivor,
@@ -337,15 +375,15 @@ impl ScenarioRunner {
         };
         lose()?;
         let first_try = tokio::time::timeout(
-            act.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
-            recover(&backend, &wanted),
+            scenario_step.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
+            recover(&backend, &desired),
         );
         let _ = self
-            .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(act)) })
+            .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(scenario_step)) })
             .await?;
         self.remove_all_faults();
         lose()?;
-        match self.run_with_background_events(recover(&backend, &wanted)).await? {
+        match self.run_with_background_events(recover(&backend, &desired)).await? {
             Ok(()) => self.simulation().count_event("recovered"),
             Err(_)
                 if self.quorum_has_intact_data()
@@ -353,9 +391,9 @@ impl ScenarioRunner {
             {
                 return Ok(());
             }
-            Err(obstacle) => {
+            Err(error) => {
                 return Err(format!(
-                    "the quorum is lost, and the cluster is not recovered: {obstacle:?}"
+                    "the quorum is lost, and the cluster is not recovered: {error:?}"
                 ));
             }
         }

@@ -1,30 +1,30 @@
-//! What happens to servers and networks between and during the runs.
+//! The faults that hit servers and networks between and during Terraform runs.
 
 use super::*;
 
-/// A failure, or the end of one, that the story injects.
+/// A failure that the scenario injects, or the end of such a failure.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
     PowerOff(ServerId),
     PowerOn(ServerId),
     /// The server goes down in the middle of the next script on it.
     CrashInNextScript(ServerId),
-    /// Its etcd ends, and systemd starts it again.
+    /// The etcd process on the server exits, and systemd restarts it.
     EtcdCrash(ServerId),
     /// An operator stops the service.
     StopService(ServerId),
-    /// The data directory is gone.
+    /// The server's data directory is deleted.
     WipeData(ServerId),
-    /// Its data is there, and etcd can't read it.
+    /// The server's data files are damaged, so that etcd can't read them.
     CorruptDataFiles(ServerId),
-    /// The data of the first one's member takes the place of the second one's, as on a machine that was cloned.
+    /// The data of the first server's member overwrites that of the second server's member, as on a cloned machine.
     CopyData(ServerId, ServerId),
-    /// The servers of these bits don't reach the others.
+    /// The servers in this bit mask are cut off from the other servers.
     NetworkPartition(u16),
     HealPartition,
-    /// A view can't be written there, once.
+    /// The server's disk is full, so the next write of its view fails.
     DiskFull(ServerId),
-    /// Another process takes a port there.
+    /// Another process takes the member's port on the server.
     PortTaken(ServerId),
     /// The leader is too slow for a moment, and another voter takes its place.
     LeaderChange,
@@ -32,21 +32,21 @@ pub(crate) enum Fault {
 
 impl ScenarioRunner {
     pub(super) fn inject_fault(&self, fault: Fault) {
-        let world = &mut *self.simulation();
-        world.log_event(|| format!("{fault:?}"));
-        world.fault_count += 1;
-        world.has_unsettled_changes = true;
+        let simulation = &mut *self.simulation();
+        simulation.log_event(|| format!("{fault:?}"));
+        simulation.fault_count += 1;
+        simulation.has_unsettled_changes = true;
         match fault {
-            Fault::PowerOff(server) => world.machines[server].go_down(),
-            Fault::PowerOn(server) => power_on(world, server),
-            Fault::CrashInNextScript(server) => world.machines[server].crashes_in_next_script = true,
-            Fault::EtcdCrash(server) if world.machines[server].is_running() => {
-                world.machines[server].set_process_state(Runs::Crashed)
+            Fault::PowerOff(server) => simulation.machines[server].go_down(),
+            Fault::PowerOn(server) => power_on(simulation, server),
+            Fault::CrashInNextScript(server) => simulation.machines[server].crashes_in_next_script = true,
+            Fault::EtcdCrash(server) if simulation.machines[server].is_running() => {
+                simulation.machines[server].set_process_state(Runs::Crashed)
             }
-            Fault::StopService(server) => world.machines[server].set_process_state(Runs::Stopped),
-            Fault::WipeData(server) => wipe_data(world, server),
+            Fault::StopService(server) => simulation.machines[server].set_process_state(Runs::Stopped),
+            Fault::WipeData(server) => wipe_data(simulation, server),
             Fault::CorruptDataFiles(server) => {
-                let machine = &mut world.machines[server];
+                let machine = &mut simulation.machines[server];
                 if let Some(log) = &mut machine.data {
                     log.file_state = DataFileState::DamagedUndetected;
                     if machine.is_running() {
@@ -55,30 +55,31 @@ impl ScenarioRunner {
                 }
             }
             Fault::CopyData(from, to) => {
-                let has_member =
-                    |server: ServerId| world.machines[server].data.is_some() && !world.has_copied_data(server);
-                let same_cluster = world.machines[from].token == world.machines[to].token;
+                let has_member = |server: ServerId| {
+                    simulation.machines[server].data.is_some() && !simulation.has_copied_data(server)
+                };
+                let same_cluster = simulation.machines[from].token == simulation.machines[to].token;
                 if from != to && has_member(from) && has_member(to) && same_cluster {
-                    wipe_data(world, to);
-                    world.machines[to].data = world.machines[from].data;
-                    world.count_event("data copied");
+                    wipe_data(simulation, to);
+                    simulation.machines[to].data = simulation.machines[from].data;
+                    simulation.count_event("data copied");
                 }
             }
             Fault::NetworkPartition(mask) => {
-                for (server, machine) in world.machines.iter_mut().enumerate() {
+                for (server, machine) in simulation.machines.iter_mut().enumerate() {
                     machine.network_partition = u8::from(mask & (1 << server) != 0);
                 }
             }
-            Fault::HealPartition => world
+            Fault::HealPartition => simulation
                 .machines
                 .iter_mut()
                 .for_each(|machine| machine.network_partition = 0),
-            Fault::DiskFull(server) => world.machines[server].is_disk_full = true,
-            Fault::PortTaken(server) => world.machines[server].is_peer_port_taken = true,
+            Fault::DiskFull(server) => simulation.machines[server].is_disk_full = true,
+            Fault::PortTaken(server) => simulation.machines[server].is_peer_port_taken = true,
             Fault::LeaderChange => {
-                for history in 0..world.cluster_histories.len() {
-                    if let Some(leader) = world.cluster_histories[history].leader {
-                        world.move_leader(history, leader);
+                for history in 0..simulation.cluster_histories.len() {
+                    if let Some(leader) = simulation.cluster_histories[history].leader {
+                        simulation.move_leader(history, leader);
                     }
                 }
             }

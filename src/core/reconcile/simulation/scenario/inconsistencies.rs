@@ -1,9 +1,11 @@
-//! A member whose data differs, and a state that is older than its cluster. Both begin with a whole cluster.
+//! Scenarios with a member whose data differs, or with a Terraform state that is older than its cluster. Both begin
+//! with a healthy cluster.
 
 use super::*;
 
 impl ScenarioStep {
-    /// Its changes of servers, options, version and members, without faults: a comparison that can't be made blocks nothing.
+    /// Returns a copy of the step with only its changes of servers, options, version and members. Faults are left out,
+    /// since they could prevent the comparison of the data, which then blocks nothing.
     fn without_faults(&self) -> Self {
         Self {
             toggled_servers: self.toggled_servers,
@@ -20,7 +22,7 @@ impl ScenarioRunner {
     pub(super) async fn run_corrupt_member_event(
         &mut self,
         member: usize,
-        act: &ScenarioStep,
+        scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
         let members = &self.config.members;
         let Some(&server) = members
@@ -33,9 +35,9 @@ impl ScenarioRunner {
         if let Some(log) = &mut self.simulation().machines[server].data {
             log.has_corrupt_value = true;
         }
-        let (before, act) = (self.config.clone(), act.without_faults());
-        self.edit_config(&act, false);
-        self.apply_step(&act).await?;
+        let (before, scenario_step) = (self.config.clone(), scenario_step.without_faults());
+        self.edit_config(&scenario_step, false);
+        self.apply_step(&scenario_step).await?;
         let (damaged, voters) = self.simulation().corrupt_voters_and_total();
         if damaged.len() > 1 || (damaged.len() == 1 && voters < before.members.len()) {
             return Err(format!("the damage of s{server} is on {damaged:?} of {voters} voters"));
@@ -55,7 +57,7 @@ impl ScenarioRunner {
     pub(super) async fn run_outdated_state_event(
         &mut self,
         rotates: bool,
-        act: &ScenarioStep,
+        scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
         let older = (self.state.clone(), self.config.clone());
         if rotates {
@@ -75,15 +77,15 @@ impl ScenarioRunner {
             std::mem::replace(&mut self.state, older.0),
             std::mem::replace(&mut self.config, older.1),
         );
-        // Another port has the cluster write its views, and a roll has the members write their CA.
-        let act = ScenarioStep {
-            changes_options: rotates || act.changes_options,
-            servers_with_new_peer_port: act.servers_with_new_peer_port,
-            parallelism: act.parallelism,
+        // A new port makes the cluster write its views, and new options make the members write their CA.
+        let scenario_step = ScenarioStep {
+            changes_options: rotates || scenario_step.changes_options,
+            servers_with_new_peer_port: scenario_step.servers_with_new_peer_port,
+            parallelism: scenario_step.parallelism,
             ..ScenarioStep::default()
         };
-        self.edit_config(&act, false);
-        self.apply_step(&act).await?;
+        self.edit_config(&scenario_step, false);
+        self.apply_step(&scenario_step).await?;
         self.simulation().count_event("older state applied");
         let (listed, ports) = (self.simulation().listed_servers(), self.config.peer_ports.clone());
         let forgets = |server: &&ServerId| {

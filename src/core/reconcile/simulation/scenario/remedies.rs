@@ -1,9 +1,10 @@
-//! The user follows the remedies. Once the faults have ended, that has to reach a healthy cluster within [`MAX_REMEDY_APPLIES`], if one member has whole
-//! data. k3s has no recovery, so it needs the data of a quorum.
+//! The simulated user follows the remedies. Once the faults have ended, that has to reach a healthy cluster within
+//! [`MAX_REMEDY_APPLIES`], if one member has intact data. k3s has no recovery, so it needs the data of a quorum.
 //!
-//! The user knows the configuration, the state, the messages, and what a command that a message names prints. There is one exception: once a message
-//! names a server with copied data, `mend_copies` takes from the simulation whose data that is, and which of the two members runs. A real message has
-//! the first, and `systemctl` shows the second. Only the judge, in [`super::ending`], knows more.
+//! The user knows the configuration, the state, the messages, and the output of any command that a message names. There
+//! is one exception: once a message names a server with copied data, `repair_copied_data` reads from the simulation
+//! whose data that is, and which of the two members runs. A real message has the first, and `systemctl` shows the
+//! second. Only the checks in [`super::ending`] know more.
 
 use super::advice::{self, UserAction};
 use super::{ApplyOutcome, ScenarioRunner, wipe_data};
@@ -20,7 +21,8 @@ use crate::core::reconcile::simulation::terraform::TerraformState;
 
 const MAX_REMEDY_APPLIES: usize = 10;
 
-/// Whether the `last` apply said to apply again for the restart of the `closed` members, and one of them fails `now`.
+/// Whether the previous apply (`last`) advised applying again so that the `closed` members restart, and one of those
+/// members failed in the current apply (`now`).
 fn is_restart_refused_too(closed: &[String], last: &ApplyOutcome, now: &ApplyOutcome) -> bool {
     let (ApplyOutcome::ApplyFailed(last), ApplyOutcome::ApplyFailed(now)) = (last, now) else {
         return false;
@@ -32,7 +34,8 @@ fn is_restart_refused_too(closed: &[String], last: &ApplyOutcome, now: &ApplyOut
 }
 
 impl ScenarioRunner {
-    /// Applies until the cluster is healthy. Returns the first refusal that the user had to act on.
+    /// Applies and follows the advice of the messages until the cluster is healthy. Returns the first refusal that the
+    /// user had to act on, or `None` if there was none.
     pub(super) async fn follow_remedies(&mut self) -> Result<Option<ApplyOutcome>, InvariantViolation> {
         let (until, mut first, mut last) = (
             self.completed_applies.get() + MAX_REMEDY_APPLIES,
@@ -48,7 +51,7 @@ impl ScenarioRunner {
                 break;
             }
             self.log_event(|| format!("the user reads {end:?}"));
-            let deeds = match &end {
+            let actions = match &end {
                 ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_) => {
                     return Ok(first.or((token != self.state.token()).then_some(ApplyOutcome::ApplyFailed(Vec::new()))));
                 }
@@ -59,16 +62,16 @@ impl ScenarioRunner {
                     .collect(),
             };
             let mut followed = Vec::new();
-            for (server, deeds) in deeds {
-                for deed in deeds {
-                    if matches!(&deed, UserAction::PostponeJoins(closed) if !is_restart_refused_too(closed, &last, &end))
+            for (server, actions) in actions {
+                for action in actions {
+                    if matches!(&action, UserAction::PostponeJoins(closed) if !is_restart_refused_too(closed, &last, &end))
                     {
                         continue;
                     }
                     // Several errors may name the same remedy.
-                    if !(matches!(deed, UserAction::FollowRemedy(_)) && followed.contains(&deed)) {
-                        followed.push(deed.clone());
-                        self.perform_user_action(deed, server).await?;
+                    if !(matches!(action, UserAction::FollowRemedy(_)) && followed.contains(&action)) {
+                        followed.push(action.clone());
+                        self.perform_user_action(action, server).await?;
                     }
                 }
             }
@@ -80,14 +83,15 @@ impl ScenarioRunner {
         Err(self.describe_dead_end(&last))
     }
 
-    /// The state as a plan shows it.
+    /// Returns a refreshed copy of Terraform's state, as a plan would show it to the user.
     fn refreshed_state(&self) -> TerraformState {
         let mut state = self.state.clone();
         state.refresh(&mut self.simulation());
         state
     }
 
-    /// What a plan says of a lost quorum, and of the data of the members that it refreshes.
+    /// Follows the advice in a plan's warnings: about the data of the refreshed members, about a lost quorum, and about
+    /// unknown voters.
     async fn follow_warnings(&mut self) -> Result<(), InvariantViolation> {
         for server in self.state.member_servers() {
             self.repair_member_data(server).await?;
@@ -106,13 +110,14 @@ impl ScenarioRunner {
         self.follow_remedy(&remedy).await
     }
 
-    /// `unknown-voters`: "If such a member is gone for good, remove it with `etcdctl member remove`".
+    /// Removes the unknown voters that have no intact data, as the warning `unknown-voters` advises: "If such a member
+    /// is gone for good, remove it with `etcdctl member remove`".
     fn remove_unknown_voters(&self) {
-        let mut world = self.simulation();
-        for (history, id, server) in self.state.unknown_voters(&world, &self.config.servers) {
+        let mut simulation = self.simulation();
+        for (history, id, server) in self.state.unknown_voters(&simulation, &self.config.servers) {
             // The user logs in there, and sees whether a member is left.
-            if world.machines[server].intact_data().is_none() {
-                world.remove_member(history, id);
+            if simulation.machines[server].intact_data().is_none() {
+                simulation.remove_member(history, id);
             }
         }
     }
@@ -125,26 +130,26 @@ impl ScenarioRunner {
         self.follow_remedy(&remedy).await
     }
 
-    /// `refused` is the server that the message is about.
+    /// Performs one action that an error message advises. `refused` is the server that the message is about, if any.
     async fn perform_user_action(
         &mut self,
-        deed: UserAction,
+        action: UserAction,
         refused: Option<ServerId>,
     ) -> Result<(), InvariantViolation> {
-        let server = refused.ok_or_else(|| format!("{deed:?} names no server"));
-        match deed {
+        let server = refused.ok_or_else(|| format!("{action:?} names no server"));
+        match action {
             UserAction::FollowRemedy(remedy) => self.follow_remedy(&remedy).await?,
             UserAction::RepairData => self.repair_member_data(server?).await?,
             UserAction::StopRefusedMember => {
                 self.simulation().machines[server?].set_process_state(ProcessState::Stopped)
             }
             UserAction::StartStoppedMembers => {
-                let mut world = self.simulation();
+                let mut simulation = self.simulation();
                 for server in self.state.servers() {
-                    if world.machines[server].member_state(self.state.token().unwrap_or_default())
+                    if simulation.machines[server].member_state(self.state.token().unwrap_or_default())
                         == MemberState::Stopped
                     {
-                        world.start_service(server)?;
+                        simulation.start_service(server)?;
                     }
                 }
             }
@@ -187,7 +192,8 @@ impl ScenarioRunner {
         Ok(())
     }
 
-    /// The user knows the previous port from an earlier configuration.
+    /// Reverts the configured peer port of a server to the installed one, which the user knows from an earlier
+    /// configuration.
     fn revert_port(&mut self, server: ServerId) {
         let files = self.simulation().machines[server].installed_settings;
         self.config
@@ -201,7 +207,9 @@ impl ScenarioRunner {
         self.config.peer_ports = self.state.peer_ports();
     }
 
-    /// The servers of the state are back already, so these are voters that it lacks. "If servers are permanently lost", the guide's recovery applies.
+    /// Follows the advice to bring back the `named` voters. The servers in Terraform's state are already back, so these
+    /// are voters that the state lacks. If all of them have lost their data, the user runs the guide's recovery for
+    /// permanently lost servers.
     async fn recover_if_voters_lost(&mut self, named: ServerSet) -> Result<(), InvariantViolation> {
         // The user logs in there, and sees whether a member is left.
         let is_lost = |server: &ServerId| self.simulation().machines[*server].intact_data().is_none();
@@ -229,7 +237,7 @@ impl ScenarioRunner {
             // An apply corrects what keeps the survivor from starting.
             Ok(()) | Err(RecoveryError::SurvivorStepFailed(_)) => {}
             Err(RecoveryError::Refused(all)) if all.values().flatten().all(cannot_start) => {}
-            Err(obstacle) => return Err(format!("the advised recovery fails: {obstacle:?}")),
+            Err(error) => return Err(format!("the advised recovery fails: {error:?}")),
         }
         Ok(())
     }
@@ -293,7 +301,7 @@ impl ScenarioRunner {
                 self.state.lacks_ca_keys = false;
                 (self.config.servers, self.config.members) = (desired.servers, desired.members);
             }
-            // The user has no snapshot, and no story raises the alarm.
+            // The user has no snapshot, and no scenario raises the alarm.
             Remedy::RestoreFromSnapshot | Remedy::RestoreFromDatabaseFile { .. } | Remedy::StopCorruptMember { .. } => {
             }
         }

@@ -1,4 +1,4 @@
-//! A whole cluster is rolled back to a snapshot. The first attempt meets faults, and may be killed.
+//! Scenarios that roll a healthy cluster back to a snapshot. The first attempt meets faults, and may be killed.
 
 use super::*;
 use crate::core::membership::rollback::RollbackRequest;
@@ -12,7 +12,7 @@ impl ScenarioRunner {
         &mut self,
         old_history_index: usize,
         lost: ServerSet,
-        act: &ScenarioStep,
+        scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
         let mut planned = &self.config.servers - &lost;
         let is_moved = planned.is_empty();
@@ -32,9 +32,9 @@ impl ScenarioRunner {
             lost_servers: server_names(&lost),
             ..RollbackRequest::default()
         };
-        let world = self.simulation.clone();
+        let simulation = self.simulation.clone();
         let backend = RollbackBackend(RecoveryBackend {
-            simulation: &world,
+            simulation: &simulation,
             servers: &planned | &lost,
             lost_servers: lost.clone(),
             survivor: 0,
@@ -49,15 +49,16 @@ impl ScenarioRunner {
             self.let_cluster_settle()
         };
         lose()?;
-        let mut act = act.clone();
-        act.faults
+        let mut scenario_step = scenario_step.clone();
+        scenario_step
+            .faults
             .retain(|(_, fault)| !matches!(fault, Fault::PowerOn(server) if lost.contains(server)));
         let first_try = tokio::time::timeout(
-            act.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
+            scenario_step.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
             roll_back(&backend, &rollback),
         );
         let (first_try, ()) = self
-            .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(&act)) })
+            .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(&scenario_step)) })
             .await?;
         if !matches!(first_try, Ok(Ok(_)))
             && planned
@@ -69,7 +70,7 @@ impl ScenarioRunner {
         self.remove_all_faults();
         lose()?;
         let record = self.run_with_background_events(roll_back(&backend, &rollback)).await?;
-        let record = record.map_err(|obstacle| format!("the cluster is not rolled back: {obstacle:?}"))?;
+        let record = record.map_err(|error| format!("the cluster is not rolled back: {error:?}"))?;
         self.simulation().count_event(if is_moved {
             "rolled back onto new servers"
         } else {

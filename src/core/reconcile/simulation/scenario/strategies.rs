@@ -1,4 +1,4 @@
-//! Any story.
+//! The proptest strategies that generate random scenarios.
 
 use proptest::prelude::*;
 
@@ -26,7 +26,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
     ]
 }
 
-/// Few bits.
+/// Generates a bit mask of servers, usually with few bits set.
 fn any_server_mask() -> impl Strategy<Value = u16> {
     prop_oneof![
         2 => Just(0),
@@ -112,32 +112,34 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
         )
 }
 
-/// Any story. One in three is about k3s.
+/// Generates a random scenario. One in three uses k3s, and the others use etcd.
 pub(crate) fn any_scenario() -> impl Strategy<Value = Scenario> {
     prop_oneof![2 => any_etcd_scenario(), 1 => any_etcd_scenario().prop_map(into_k3s_scenario)]
 }
 
-/// A new etcd cluster, and an action that meets faults.
+/// Generates a scenario that bootstraps an etcd cluster, and then runs a restart or a defragmentation while faults
+/// occur.
 pub(crate) fn any_maintenance_scenario() -> impl Strategy<Value = Scenario> {
     let event = prop_oneof![Just(Event::ConcurrentRestarts), Just(Event::DefragmentDuringRestart)];
-    (any_etcd_scenario(), event).prop_map(|(mut story, event)| {
+    (any_etcd_scenario(), event).prop_map(|(mut scenario, event)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
         let invokes = ScenarioStep {
             event: Some(event),
-            ..story.steps.swap_remove(0)
+            ..scenario.steps.swap_remove(0)
         };
-        story.steps = vec![founds, invokes];
-        story
+        scenario.steps = vec![founds, invokes];
+        scenario
     })
 }
 
-/// A cluster that has been through one change, and a mishap of one, some or all of its servers that meets faults.
+/// Generates a scenario that bootstraps a cluster and changes it once. A disk incident then hits one, some or all of
+/// its servers, and further faults occur.
 pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
     use DiskIncident::{ClonedVolume, PowerFailure, StaleVolume, Unmounted, VolumeMovedToNewMachine};
-    let mishap = prop::sample::select(
+    let incident = prop::sample::select(
         &[
             VolumeMovedToNewMachine,
             ClonedVolume,
@@ -147,59 +149,66 @@ pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
         ][..],
     );
     let servers = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
-    (any_scenario(), mishap, servers, any_step()).prop_map(|(mut story, mishap, servers, act)| {
+    (any_scenario(), incident, servers, any_step()).prop_map(|(mut scenario, incident, servers, scenario_step)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
-        let event = Some(Event::DiskIncident(mishap, servers));
-        story.steps = vec![founds, story.steps.swap_remove(0), ScenarioStep { event, ..act }];
-        story
+        let event = Some(Event::DiskIncident(incident, servers));
+        scenario.steps = vec![
+            founds,
+            scenario.steps.swap_remove(0),
+            ScenarioStep { event, ..scenario_step },
+        ];
+        scenario
     })
 }
 
-/// A new cluster with a member whose data differs, or with an older state, and any changes.
+/// Generates a scenario that bootstraps a cluster, and then applies random changes while one member's data differs or
+/// Terraform's state is outdated.
 pub(crate) fn any_inconsistency_scenario() -> impl Strategy<Value = Scenario> {
     let event = prop_oneof![2 => (0..MAX_SERVERS).prop_map(Event::CorruptMember), 1 => any::<bool>().prop_map(|rotates_ca| Event::OutdatedState { rotates_ca })];
-    (any_scenario(), event).prop_map(|(mut story, event)| {
+    (any_scenario(), event).prop_map(|(mut scenario, event)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
         let meets = ScenarioStep {
             event: Some(event),
-            ..story.steps.swap_remove(0)
+            ..scenario.steps.swap_remove(0)
         };
-        story.is_k3s &= matches!(event, Event::CorruptMember(_));
-        story.steps = vec![founds, meets];
-        story
+        scenario.is_k3s &= matches!(event, Event::CorruptMember(_));
+        scenario.steps = vec![founds, meets];
+        scenario
     })
 }
 
-/// A new etcd cluster that can't take every member.
+/// Generates a scenario that bootstraps an etcd cluster, and then replaces a member while new members may be unable to
+/// join.
 pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Scenario> {
-    let hindrance = prop::sample::select(
+    let blocker = prop::sample::select(
         &[
             JoinBlocker::NoCaKeys,
             JoinBlocker::DatabaseOverQuota,
             JoinBlocker::OverQuotaAndQuotaLowered,
         ][..],
     );
-    (any_etcd_scenario(), hindrance).prop_map(|(mut story, hindrance)| {
+    (any_etcd_scenario(), blocker).prop_map(|(mut scenario, blocker)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
         let meets = ScenarioStep {
-            event: Some(Event::BlockedJoin(hindrance)),
-            ..story.steps.swap_remove(0)
+            event: Some(Event::BlockedJoin(blocker)),
+            ..scenario.steps.swap_remove(0)
         };
-        story.steps = vec![founds, meets];
-        story
+        scenario.steps = vec![founds, meets];
+        scenario
     })
 }
 
-/// A new cluster, some of whose servers get addresses that are closed, or are those of other machines.
+/// Generates a scenario that bootstraps a cluster, and then gives some servers addresses that are blocked or lead to
+/// other machines.
 pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
     let kind = prop::sample::select(
         &[
@@ -207,7 +216,7 @@ pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
             BadAddressChange::PointsAtEmptyMachines,
         ][..],
     );
-    (any_scenario(), kind, any::<u16>()).prop_map(|(mut story, kind, servers)| {
+    (any_scenario(), kind, any::<u16>()).prop_map(|(mut scenario, kind, servers)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
@@ -216,15 +225,16 @@ pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
             event: Some(Event::BadAddressChange(kind, servers)),
             ..ScenarioStep::default()
         };
-        story.steps = vec![founds, meets];
-        story
+        scenario.steps = vec![founds, meets];
+        scenario
     })
 }
 
-/// A new etcd cluster that is rolled back, after the loss of no, some or all servers. The rollback meets faults.
+/// Generates a scenario that bootstraps an etcd cluster, loses none, some or all of its servers, and rolls back to a
+/// snapshot while faults occur.
 pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
     let lost = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
-    (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(|(mut story, lost, killed_at_step)| {
+    (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(|(mut scenario, lost, killed_at_step)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
@@ -232,21 +242,22 @@ pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
         let meets = ScenarioStep {
             event: Some(Event::Rollback(lost)),
             killed_at_step,
-            ..story.steps.swap_remove(0)
+            ..scenario.steps.swap_remove(0)
         };
-        story.steps = vec![founds, meets];
-        story
+        scenario.steps = vec![founds, meets];
+        scenario
     })
 }
 
-/// k3s has fixed ports and its own versions, and is not adopted, restored or recovered by the provider.
-fn into_k3s_scenario(mut story: Scenario) -> Scenario {
-    (story.is_k3s, story.bootstraps_from_snapshot) = (true, false);
-    for act in &mut story.steps {
-        act.event = act.event.filter(|event| matches!(event, Event::Reinstall(_)));
-        (act.servers_with_new_peer_port, act.changes_version) = (0, false);
+/// Converts an etcd scenario into one for k3s, by dropping what does not apply: k3s has fixed ports and its own
+/// versions, and the provider does not adopt, restore or recover it.
+fn into_k3s_scenario(mut scenario: Scenario) -> Scenario {
+    (scenario.is_k3s, scenario.bootstraps_from_snapshot) = (true, false);
+    for scenario_step in &mut scenario.steps {
+        scenario_step.event = scenario_step.event.filter(|event| matches!(event, Event::Reinstall(_)));
+        (scenario_step.servers_with_new_peer_port, scenario_step.changes_version) = (0, false);
     }
-    story
+    scenario
 }
 
 fn any_etcd_scenario() -> impl Strategy<Value = Scenario> {

@@ -13,19 +13,21 @@ use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
 use crate::core::membership::member_state::OtherClusterServers;
 use crate::core::membership::object_id::is_superseded_by_newer_object;
 
-/// Terraform plans so many members at once that it comes to their cluster in time.
+/// The lowest `-parallelism` at which Terraform always plans the cluster while the plans of its members are still
+/// waiting for that.
 const MIN_PARALLELISM_FOR_TIMELY_PLAN: usize = 4;
 
 impl TerraformRun {
-    /// Begins with one of the calls that may begin.
-    fn start_next_call(&mut self, world: &SharedSimulation) -> Option<(usize, ProviderProcess, PlannedCall)> {
+    /// Starts a random pending call whose dependencies are done, and returns its number, its process and the call.
+    /// Returns `None` if no call is ready, or if the limit of `-parallelism` is reached.
+    fn start_next_call(&mut self, simulation: &SharedSimulation) -> Option<(usize, ProviderProcess, PlannedCall)> {
         let ready: Vec<usize> = (0..self.pending_calls.len())
             .filter(|at| self.dependencies_are_done(&self.pending_calls[*at]))
             .collect();
         if ready.is_empty() || self.active_calls.len() >= self.parallelism {
             return None;
         }
-        let at = world.lock().rng.random_below(ready.len());
+        let at = simulation.lock().rng.random_below(ready.len());
         let mut planned = self.pending_calls.remove(ready[at]);
         let (active_call, server) = match &mut planned {
             PlannedCall::DeleteMember(delete) => (
@@ -34,7 +36,7 @@ impl TerraformRun {
             ),
             PlannedCall::Cluster(_) => (ActiveCall::Cluster, None),
             PlannedCall::ApplyMember(server, up, planned) => {
-                // Fill in the founders, which the plan did not know yet.
+                // Fill in the initial members, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
                     up.initial_members.clone_from(&cluster.initial_members);
                     planned.initial_members.clone_from(&cluster.initial_members);
@@ -56,32 +58,32 @@ impl TerraformRun {
         ))
     }
 
-    /// Makes all calls, as many at once as Terraform may.
-    pub(crate) async fn run_all_calls(run: &RefCell<Self>, world: &SharedSimulation) {
+    /// Runs all planned calls, as many at once as `-parallelism` allows, and records their results in the state.
+    pub(crate) async fn run_all_calls(run: &RefCell<Self>, simulation: &SharedSimulation) {
         let mut calls = FuturesUnordered::new();
         loop {
             loop {
-                let begun = run.borrow_mut().start_next_call(world);
+                let begun = run.borrow_mut().start_next_call(simulation);
                 let Some((number, process, planned)) = begun else { break };
-                let plan = run.borrow().cluster_plan_known_to(&process, world);
+                let plan = run.borrow().cluster_plan_known_to(&process, simulation);
                 let token = run.borrow().token;
-                calls.push(async move { (number, execute_call(planned, &process, world, plan, token).await) });
+                calls.push(async move { (number, execute_call(planned, &process, simulation, plan, token).await) });
             }
             let Some((number, (made, outcome))) = calls.next().await else {
                 return;
             };
             let mut run = run.borrow_mut();
             run.active_calls.remove(&number);
-            run.record_call_result(made, outcome, &mut world.lock());
+            run.record_call_result(made, outcome, &mut simulation.lock());
         }
     }
 
-    /// The plan for the cluster when a member's delete was planned. Only the process that plans the cluster learns of it. With a low `-parallelism` it does
-    /// so later.
-    fn cluster_plan_known_to(&self, process: &ProviderProcess, world: &SharedSimulation) -> ClusterPlan {
+    /// Returns what `process` knew of the cluster's plan when it planned a member's delete. Only the process that plans
+    /// the cluster learns of that plan, and with a low `-parallelism` it may learn too late.
+    fn cluster_plan_known_to(&self, process: &ProviderProcess, simulation: &SharedSimulation) -> ClusterPlan {
         let late = self.parallelism < MIN_PARALLELISM_FOR_TIMELY_PLAN
             && !self.is_destroy_command
-            && world.lock().rng.one_in(2);
+            && simulation.lock().rng.one_in(2);
         match self.planned_cluster {
             Some(_) if process.id == self.processes[0].id && !late => ClusterPlan::Stays,
             None if !late => ClusterPlan::MayBeDestroyed,
@@ -91,20 +93,21 @@ impl TerraformRun {
 }
 
 impl MemberDelete {
-    fn other_cluster_servers(&self, world: &SharedSimulation, token: u32) -> OtherClusterServers {
-        let world = world.lock();
-        let standing = |server: &usize| (server_name(*server), world.machines[*server].member_state(token));
-        OtherClusterServers::from_member_states(&self.cluster_servers.iter().map(standing).collect())
+    fn other_cluster_servers(&self, simulation: &SharedSimulation, token: u32) -> OtherClusterServers {
+        let simulation = simulation.lock();
+        let member_state = |server: &usize| (server_name(*server), simulation.machines[*server].member_state(token));
+        OtherClusterServers::from_member_states(&self.cluster_servers.iter().map(member_state).collect())
     }
 
-    /// Whether the member's server says that it belongs to another object. One that is down says nothing.
-    async fn has_successor(&self, world: &SharedSimulation, process: &ProviderProcess, token: u32) -> bool {
-        world.simulate_latency().await;
-        let world = world.lock();
+    /// Whether another Terraform object owns the member, according to this process or to the member's server. A server
+    /// that is down counts as no evidence.
+    async fn has_successor(&self, simulation: &SharedSimulation, process: &ProviderProcess, token: u32) -> bool {
+        simulation.simulate_latency().await;
+        let simulation = simulation.lock();
         if let Some(newest) = process.newest_object(self.server) {
             return newest != self.object_id;
         }
-        let machine = &world.machines[self.server];
+        let machine = &simulation.machines[self.server];
         machine.is_up
             && machine.token == Some(token)
             && is_superseded_by_newer_object(Some(&self.object_id), machine.owning_object.as_ref())

@@ -8,30 +8,31 @@ use crate::core::reconcile::simulation::etcd::Simulation;
 use crate::core::reconcile::simulation::machine::ServerSet;
 
 impl TerraformState {
-    /// Also tells the rules what the run is to keep. `config` is `None` for a destroy.
+    /// Runs the checks that can refuse a plan, and records in the simulation what the invariants must expect of this
+    /// run. `config` is `None` for a destroy.
     pub(super) fn check_plan(
         &self,
-        world: &mut Simulation,
+        simulation: &mut Simulation,
         config: Option<&Config>,
         replace: &ServerSet,
     ) -> Result<(), PlanRefusal> {
-        (world.ca_generation, world.lacks_ca_keys) = (self.ca_generation, self.lacks_ca_keys);
-        world.must_keep_three_voters = config.is_some_and(|config| config.members.len() >= 3)
-            && world.corrupt_voters_and_total().1 >= 3
+        (simulation.ca_generation, simulation.lacks_ca_keys) = (self.ca_generation, self.lacks_ca_keys);
+        simulation.must_keep_three_voters = config.is_some_and(|config| config.members.len() >= 3)
+            && simulation.corrupt_voters_and_total().1 >= 3
             && self.members.values().all(|member| member.cluster_servers.len() >= 3);
         let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_bootstrapped()) else {
             return Ok(());
         };
-        if !world.is_k3s
+        if !simulation.is_k3s
             && !cluster.is_recovering
-            && world.is_newer_than_state(cluster.token, self.ca_generation, &cluster.servers)
+            && simulation.is_newer_than_state(cluster.token, self.ca_generation, &cluster.servers)
         {
             return Err(PlanRefusal::OutdatedState);
         }
         let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);
         for server in config.members.iter().filter(is_created) {
-            let keeps_files = !replace.contains(server) && world.machines[*server].installed_settings.is_some();
-            if let Some(refusal) = world.join_refusal(config.member_settings, keeps_files) {
+            let keeps_files = !replace.contains(server) && simulation.machines[*server].installed_settings.is_some();
+            if let Some(refusal) = simulation.join_refusal(config.member_settings, keeps_files) {
                 return Err(PlanRefusal::JoinRefused(refusal));
             }
         }
@@ -40,7 +41,7 @@ impl TerraformState {
             config.members.contains(server) && member.running_minor_version != config.member_settings.minor_version
         });
         match upgraded.find(|(server, member)| {
-            let staying = world.query_versions(**server, &(&member.cluster_servers & &config.servers), None);
+            let staying = simulation.query_versions(**server, &(&member.cluster_servers & &config.servers), None);
             joins_and_restarts_deadlock(
                 &server_names(&member.cluster_servers).iter().collect(),
                 &planned.iter().collect(),

@@ -8,28 +8,29 @@ use crate::core::reconcile::simulation::history::{initial_member_id, peer_url_bi
 use crate::core::reconcile::simulation::machine::ProcessState as Runs;
 
 impl TerraformState {
-    /// Reaches servers at the addresses in the state.
-    pub(crate) fn refresh(&mut self, world: &mut Simulation) {
+    /// Refreshes the state from the simulated servers. It uses the addresses in the state, so a server whose address
+    /// has changed counts as unreachable.
+    pub(crate) fn refresh(&mut self, simulation: &mut Simulation) {
         let known = self.cluster.as_ref().map(|cluster| cluster.addresses.clone());
         let mut missed = Vec::new();
         for (server, address) in known.into_iter().flatten() {
-            let machine = &mut world.machines[server];
+            let machine = &mut simulation.machines[server];
             if machine.is_up && machine.address != address {
                 machine.is_up = false;
                 missed.push(server);
             }
         }
-        self.refresh_from_machines(world);
+        self.refresh_from_machines(simulation);
         for server in missed {
-            world.machines[server].is_up = true;
+            simulation.machines[server].is_up = true;
         }
     }
 
-    fn refresh_from_machines(&mut self, world: &Simulation) {
+    fn refresh_from_machines(&mut self, simulation: &Simulation) {
         self.deposed
-            .retain(|(server, _)| !world.machines[*server].is_up || !world.machines[*server].has_no_member());
+            .retain(|(server, _)| !simulation.machines[*server].is_up || !simulation.machines[*server].has_no_member());
         self.members.retain(|server, state| {
-            let machine = &world.machines[*server];
+            let machine = &simulation.machines[*server];
             state.has_drift = state.has_unwritten_view && !machine.is_up;
             if !machine.is_up {
                 return true;
@@ -45,31 +46,32 @@ impl TerraformState {
             state.has_drift |= machine.configured_peers != state.peer_ports
                 || machine.has_foreign_service
                 || machine.has_adoption_marker;
-            state.has_drift |= world.is_k3s && machine.restart_pending;
-            state.has_drift |= !world.is_k3s && machine.token.is_none();
+            state.has_drift |= simulation.is_k3s && machine.restart_pending;
+            state.has_drift |= !simulation.is_k3s && machine.token.is_none();
             state.has_drift |= is_superseded_by_newer_object(Some(&state.object_id), machine.owning_object.as_ref());
             state.peer_url_differs = false;
             state.is_running = machine.is_running();
             let log = machine.data.as_ref();
-            if let (Runs::Running(wanted), true, Some(log)) = (machine.process_state, machine.knows_leader, log) {
-                state.running_minor_version = wanted.minor_version;
-                let list = world.cluster_histories[log.history_index].member_list_at(log.log_length);
+            if let (Runs::Running(desired), true, Some(log)) = (machine.process_state, machine.knows_leader, log) {
+                state.running_minor_version = desired.minor_version;
+                let list = simulation.cluster_histories[log.history_index].member_list_at(log.log_length);
                 state.is_running &= list.get(&log.member_id).is_some_and(|own| own.is_voter);
                 state.peer_url_differs = list
                     .get(&log.member_id)
                     .is_some_and(|own| own.peer_url_mask != peer_url_bit(state.settings.peer_port));
                 state.has_drift |= state.peer_url_differs;
             }
-            // Its own answer tells, or its log. If it runs without an answer, its log is compared with the founders' IDs.
+            // Its own response shows it, or its log. If it runs without responding, its log is compared with the
+            // initial members' IDs.
             let of_a_founder = log.is_some_and(|log| {
                 state
                     .cluster_servers
                     .iter()
                     .any(|one| initial_member_id(*one) == log.member_id)
             });
-            let tells = machine.knows_leader || !machine.is_running() || (of_a_founder && !world.is_k3s);
-            let copied = tells && world.has_copied_data(*server);
-            state.has_copied_data = copied && !world.is_k3s;
+            let tells = machine.knows_leader || !machine.is_running() || (of_a_founder && !simulation.is_k3s);
+            let copied = tells && simulation.has_copied_data(*server);
+            state.has_copied_data = copied && !simulation.is_k3s;
             if copied {
                 (state.is_running, state.has_drift, state.peer_url_differs) = (false, true, false);
             }
@@ -79,7 +81,7 @@ impl TerraformState {
             let stopped = !machine.is_running() && log.is_some();
             let survey = Some(())
                 .filter(|()| stopped)
-                .and_then(|()| world.survey(&state.cluster_servers, *server));
+                .and_then(|()| simulation.survey(&state.cluster_servers, *server));
             let id = log.map(|log| log.member_id);
             if survey.is_some_and(|survey| {
                 survey.own_id.is_none() || !id.is_some_and(|id| survey.member_list.contains_key(&id))
@@ -93,17 +95,17 @@ impl TerraformState {
         let mut reached = cluster
             .servers
             .iter()
-            .map(|server| &world.machines[*server])
+            .map(|server| &simulation.machines[*server])
             .filter(|machine| machine.is_up);
         cluster.has_outdated_views |= reached.any(|machine| {
             let own = machine
                 .hosts_entries
                 .iter()
-                .filter(|(other, _)| !world.keeps_hosts_file_entry(**other, &cluster.servers));
-            own.ne(&cluster.addresses) || (world.is_k3s && machine.token.is_none())
+                .filter(|(other, _)| !simulation.keeps_hosts_file_entry(**other, &cluster.servers));
+            own.ne(&cluster.addresses) || (simulation.is_k3s && machine.token.is_none())
         });
         cluster.bootstrap_phase = phase_after_refresh(
-            world,
+            simulation,
             cluster.bootstrap_phase,
             cluster.token,
             &cluster.initial_members,

@@ -18,9 +18,9 @@ pub(super) struct ClusterState {
     pub initial_members: ServerSet,
     pub bootstrap_phase: BootstrapPhase,
     pub tainted: bool,
-    /// A server's view is not what it should be.
+    /// Whether any server's view of its peers differs from the desired one.
     pub has_outdated_views: bool,
-    /// The next change completes its recovery.
+    /// Whether the cluster's next update completes a recovery from quorum loss.
     pub is_recovering: bool,
 }
 
@@ -37,23 +37,24 @@ pub(super) struct MemberResourceState {
     pub is_verified: bool,
     pub has_unwritten_view: bool,
     pub has_drift: bool,
-    /// The refresh found another member's data.
+    /// Whether the refresh found another member's data on the server.
     pub has_copied_data: bool,
     pub must_rejoin: bool,
-    /// The configuration no longer has its block.
+    /// Whether the member's resource block is no longer in the configuration.
     pub is_orphan: bool,
-    /// The member list has another peer URL of it.
+    /// Whether the member list has a different peer URL for this member than the desired one.
     pub peer_url_differs: bool,
 }
 
 impl ClusterState {
-    /// The cluster for its change. `founded`: whether the plan has seen that it is founded.
-    pub(super) fn to_prior_cluster(&self, founded: Option<bool>) -> PriorCluster {
+    /// Converts the state into the prior state that an update or delete of the cluster takes. `bootstrapped` is whether
+    /// the plan observed that the cluster is bootstrapped.
+    pub(super) fn to_prior_cluster(&self, bootstrapped: Option<bool>) -> PriorCluster {
         PriorCluster {
             token: self.token,
             servers: self.servers.clone(),
             initial_members: self.initial_members.clone(),
-            is_bootstrapped: founded == Some(true),
+            is_bootstrapped: bootstrapped == Some(true),
             needs_new_permits: self.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
             is_recovering: self.is_recovering,
         }
@@ -64,26 +65,27 @@ impl ClusterState {
 pub(crate) struct TerraformState {
     pub(super) cluster: Option<ClusterState>,
     pub(super) members: BTreeMap<ServerId, MemberResourceState>,
-    /// Objects whose successors are created first, and that are then deleted.
+    /// The deposed objects: those that `create_before_destroy` has replaced, and that are still to be deleted.
     pub(super) deposed: Vec<(ServerId, MemberResourceState)>,
-    /// The cluster's CA.
+    /// The number of the cluster's CA. Each rotation increases the number.
     pub(crate) ca_generation: u32,
-    /// It was imported without the keys of the CAs.
+    /// Whether the cluster was imported without the keys of its CAs.
     pub(crate) lacks_ca_keys: bool,
 }
 
 impl TerraformState {
-    /// Whether it has a cluster that is not to be made again.
+    /// Whether the state has a cluster that is not tainted, so that Terraform will not create it again.
     pub(crate) fn has_untainted_cluster(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.tainted)
     }
 
-    /// Whether an object is left to be deleted whose successor was created, or was about to be.
+    /// Whether the state has a deposed object: one that is still to be deleted, and whose successor was created or was
+    /// about to be.
     pub(crate) fn has_deposed(&self) -> bool {
         !self.deposed.is_empty()
     }
 
-    /// `terraform state rm` of each member that has such an object.
+    /// Removes each member that has a deposed object from the state, like `terraform state rm`.
     pub(crate) fn remove_deposed(&mut self) {
         for (server, _) in std::mem::take(&mut self.deposed) {
             self.members.remove(&server);
@@ -95,7 +97,8 @@ impl TerraformState {
         self.members.keys().copied().chain(deposed).collect()
     }
 
-    /// Whether an object of the member on `server` has the `other` server in its cluster. A delete can only ask the servers that its object has.
+    /// Whether any Terraform object of the member on `server` lists `other` among its cluster's servers. A delete can
+    /// only query the servers that its object lists.
     pub(crate) fn member_state_lists_server(&self, server: ServerId, other: ServerId) -> bool {
         let deposed = self.deposed.iter().filter(|(of, _)| *of == server).map(|(_, one)| one);
         deposed
@@ -103,13 +106,13 @@ impl TerraformState {
             .any(|one| one.cluster_servers.contains(&other))
     }
 
-    /// The deletes of the objects that have successors.
+    /// Returns a planned delete for each deposed object.
     pub(super) fn deletes_of_deposed(&self) -> impl Iterator<Item = PlannedCall> {
         let deposed = self.deposed.iter();
         deposed.map(|(server, one)| PlannedCall::DeleteMember(one.plan_delete(*server, DeleteReason::PermanentRemoval)))
     }
 
-    /// The newest of a server's objects that have successors.
+    /// Returns the index in `deposed` of the server's newest deposed object, if it has any.
     pub(super) fn newest_deposed_index(&self, server: ServerId) -> Option<usize> {
         self.deposed.iter().rposition(|(other, _)| *other == server)
     }
@@ -137,7 +140,8 @@ impl TerraformState {
         self.cluster.as_ref().map(|cluster| cluster.token)
     }
 
-    /// The plan of a recovery: another token, one founder, and no members on the lost servers.
+    /// Updates the state as the plan of a recovery does: sets a new token, makes the survivor the only initial member,
+    /// and drops the members on the lost servers.
     pub(crate) fn record_recovery(&mut self, token: u32, survivor: ServerId, lost: &ServerSet) {
         self.members.retain(|server, _| !lost.contains(server));
         if let Some(cluster) = &mut self.cluster {
@@ -159,7 +163,8 @@ impl TerraformState {
         ports.unwrap_or_default()
     }
 
-    /// The minor version that the member on this server runs, or the newest of all members that have data.
+    /// Returns the minor version that the member on the server `on` runs. Without such a member, returns the newest
+    /// version among the members that have data.
     pub(crate) fn running_minor_version(&self, on: Option<ServerId>) -> Option<u64> {
         let all = self.members.values().filter(|one| !one.must_rejoin);
         let own = on.and_then(|server| self.members.get(&server));
@@ -175,7 +180,7 @@ impl TerraformState {
 }
 
 impl MemberResourceState {
-    /// Whether one of its cluster's servers has another address now.
+    /// Whether any server's address in `now` differs from the one in the member's state.
     pub(super) fn has_outdated_addresses(&self, now: &AddressesByServer) -> bool {
         let before = |server| self.addresses.get(server);
         now.iter()

@@ -12,34 +12,40 @@ use crate::core::reconcile::simulation::machine::{ServerId, ServerSet};
 use crate::core::reconcile::simulation::provider_process::server_name;
 
 impl TerraformState {
-    /// The way back to a quorum, if there is none.
-    pub(crate) fn quorum_remedy(&self, world: &Simulation) -> Option<Remedy> {
+    /// Returns the remedy that a plan advises for a lost quorum, or `None` if the cluster has a quorum.
+    pub(crate) fn quorum_remedy(&self, simulation: &Simulation) -> Option<Remedy> {
         let token = self.token()?;
-        let standing = |server: ServerId| (server_name(server), world.machines[server].member_state(token));
-        let standings: BTreeMap<_, _> = self.servers().into_iter().map(standing).collect();
-        if standings.values().any(|standing| *standing == MemberState::Serving) {
+        let member_state = |server: ServerId| (server_name(server), simulation.machines[server].member_state(token));
+        let member_states: BTreeMap<_, _> = self.servers().into_iter().map(member_state).collect();
+        if member_states
+            .values()
+            .any(|member_state| *member_state == MemberState::Serving)
+        {
             return None;
         }
-        let says = |server: ServerId| Some((server_name(server), world.query_membership_report(server)?));
-        let said = self.servers().into_iter().filter_map(says).collect();
-        let all = || standings.keys().cloned();
-        let with_data = all().filter(|name| standings[name].has_data_to_vote_with()).collect();
+        let report = |server: ServerId| Some((server_name(server), simulation.query_membership_report(server)?));
+        let said = self.servers().into_iter().filter_map(report).collect();
+        let all = || member_states.keys().cloned();
+        let with_data = all()
+            .filter(|name| member_states[name].has_data_to_vote_with())
+            .collect();
         let voters = voters::voters_for_quorum_check(all().collect(), &with_data, &said)
             .into_iter()
             .map(|name| {
-                let standing = standings.get(&name).cloned();
-                (name, standing.unwrap_or(MemberState::Unreachable))
+                let member_state = member_states.get(&name).cloned();
+                (name, member_state.unwrap_or(MemberState::Unreachable))
             });
         Some(Remedy::to_regain_quorum("main", "/data", &voters.collect()))
     }
 
-    /// `of_strangers` of `fleet/members/health_checks.rs`: started voters in neither the state nor the configuration, each with its history.
+    /// Returns the started voters that are in neither the state nor the configuration, each as its cluster's index, its
+    /// member ID and its server. It simulates the warning about unknown voters in `fleet/members/health_checks.rs`.
     pub(crate) fn unknown_voters(
         &self,
-        world: &Simulation,
+        simulation: &Simulation,
         configured: &ServerSet,
     ) -> Vec<(usize, MemberId, ServerId)> {
-        let refreshed = self.members.keys().map(|server| &world.machines[*server]);
+        let refreshed = self.members.keys().map(|server| &simulation.machines[*server]);
         let Some(log) = refreshed
             .filter(|one| one.knows_leader)
             .find_map(|one| one.data_if_running())
@@ -47,17 +53,18 @@ impl TerraformState {
             return Vec::new();
         };
         let known = &self.servers() | configured;
-        let list = world.cluster_histories[log.history_index].member_list().iter();
+        let list = simulation.cluster_histories[log.history_index].member_list().iter();
         list.filter(|(_, one)| one.is_voter && one.has_started && !known.contains(&one.server))
             .map(|(id, one)| (log.history_index, *id, one.server))
             .collect()
     }
 
-    /// The repair of damaged files on this server, unless the advice is to wait for a quorum.
-    pub(crate) fn damaged_data_remedy(&self, world: &Simulation, at: ServerId) -> Option<Remedy> {
-        let is_damaged = world.machines[at].member_state(self.token()?).has_damaged_files();
+    /// Returns the remedy that a plan advises for damaged data files on the server `at`. Returns `None` if the files
+    /// are intact, or if the advice is to restore the quorum first.
+    pub(crate) fn damaged_data_remedy(&self, simulation: &Simulation, at: ServerId) -> Option<Remedy> {
+        let is_damaged = simulation.machines[at].member_state(self.token()?).has_damaged_files();
         let (server, service_unit, data_dir) = (server_name(at), String::new(), String::new());
-        (is_damaged && self.quorum_remedy(world).is_none()).then(|| match self.members.contains_key(&at) {
+        (is_damaged && self.quorum_remedy(simulation).is_none()).then(|| match self.members.contains_key(&at) {
             true => Remedy::ReplaceMember {
                 resource_type: "",
                 server,

@@ -11,14 +11,14 @@ use crate::etcd::scheduled_snapshots::sandbox;
 use crate::host::shell::quote;
 use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
 
-/// How long the server may take to write the first object.
+/// How long the server may take to write the test object to the bucket.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 const TEST_WRITE_SCRIPT: &str = include_str!("try_bucket.sh");
 const RUN_AS_COPY_SERVICE_SCRIPT: Fragment =
     Fragment::commands(include_str!("as_copier.sh"), &[TRY_AS_SERVICE_FUNCTION]);
 
 impl BucketModel {
-    /// The bucket as this server writes to it.
+    /// Returns the bucket settings with which this server copies its snapshots, including its own key prefix.
     pub fn settings_for_server(&self, server: &str) -> Bucket {
         Bucket {
             endpoint: self.endpoint.clone(),
@@ -39,10 +39,12 @@ impl BucketModel {
         }
     }
 
-    /// Has the server write a small object, and look for snapshots of an earlier cluster. The script says what it tells.
+    /// Has the server write a small object to the bucket, and look for snapshots of an earlier cluster. `try_bucket.sh`
+    /// documents the reported values.
     ///
     /// # Errors
-    /// If the server could not be asked.
+    ///
+    /// If the script can't run.
     pub async fn test_write(
         &self,
         host: &Host,

@@ -10,15 +10,16 @@ use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, secret_key_
 use crate::etcd::version::Version;
 use crate::host::{ANSWERS, test_shells};
 
-/// A network drive may be mounted at the same place on all servers.
+/// Two servers must not share a snapshot directory, as they could if a network drive is mounted at the same path on all
+/// of them.
 #[test]
 fn a_snapshot_directory_belongs_to_one_server() {
-    let folder = tempfile::tempdir().unwrap();
-    let shared = folder.path().join("shared");
+    let dir = tempfile::tempdir().unwrap();
+    let shared = dir.path().join("shared");
     let snapshot = shared.join("main-20260131T235959Z-r1.db");
     fs::create_dir(&shared).unwrap();
     let on = |server: &str, call: &str| {
-        let etc = folder.path().join(server);
+        let etc = dir.path().join(server);
         fs::create_dir_all(etc.join("main")).unwrap();
         let functions = include_str!("../../../../../fleet/scripts/scheduled_snapshots.sh")
             .replace("/etc/etcd", &etc.display().to_string());
@@ -44,17 +45,18 @@ fn a_snapshot_directory_belongs_to_one_server() {
     fs::write(&snapshot, "").unwrap();
     for (server, remains) in [("b1", true), ("a1", false)] {
         let taker = format!("directory={}\n", shared.display());
-        fs::write(folder.path().join(server).join("main/scheduled-snapshot"), taker).unwrap();
+        fs::write(dir.path().join(server).join("main/scheduled-snapshot"), taker).unwrap();
         assert!(on(server, "remove_snapshots main delete_data").status.success());
         assert_eq!(snapshot.exists(), remains, "{server} leaves");
     }
     assert!(claims("b1").status.success(), "it is free");
 }
 
-/// Each secret begins with this word.
+/// The text that each secret in this test begins with.
 const SECRET_PREFIX: &str = "hunter2";
 
-/// Records the arguments of any program, and runs it. It also plays the store and the metadata service of EC2.
+/// A wrapper that records the arguments of any program, and runs it. It also acts as the S3 store and as the metadata
+/// service of EC2.
 const ARGUMENT_RECORDER_SCRIPT: &str = r#"#!/bin/sh
 program=${0##*/}
 printf '%s\n' "$program $*" >>arguments
@@ -81,7 +83,7 @@ case $asked in
 esac
 "#;
 
-/// A snapshot on the server, and an older one in the bucket.
+/// Sets up a snapshot on the server, and an older one in the bucket.
 const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >requests
     printf hunter2-own >secret
     echo data >snapshots/main-20260102T000000Z-r2.db
@@ -90,7 +92,7 @@ const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >argume
     PATH=$PWD/tools
 ";
 
-/// Makes the folder `tools`, in which each program of the system is the recorder.
+/// Creates the directory `tools`, in which each program of the system is a symlink to the argument recorder.
 fn install_argument_recorder(root: &Path) {
     let (recorder, tools) = (root.join("recorder"), root.join("tools"));
     fs::write(&recorder, ARGUMENT_RECORDER_SCRIPT).unwrap();
@@ -104,7 +106,8 @@ fn install_argument_recorder(root: &Path) {
     }
 }
 
-/// The scripts that try the bucket and copy to it, each with a word of its last request. Without a key they use the instance profile.
+/// Returns the script that tests the bucket and the one that copies to it, each with a text from its last request.
+/// Without an access key they use the instance profile.
 fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
     let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
     let bucket = Bucket {
@@ -148,18 +151,19 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
         .replace("directory=/", "directory=")
         .replace("/var/lib/etcd-metrics/", "")
         .replace("$(service_state ", "$(: ")
-        // The test's folder is below one that all users can write to, and its disk may be nearly full.
+        // The test's directory is below one that all users can write to, and its disk may be nearly full.
         .replace("loose=$(", "loose=$(: ")
         .replace("\nreserve=", "\nreserve=0 #");
     [(trial, "list-type"), (copy, "DELETE")]
 }
 
-/// Each user of a server can read the arguments of all processes.
+/// The bucket's secrets must not be in any command line, since each user of a server can read the arguments of all
+/// processes.
 #[test]
 fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
-    let folder = tempfile::tempdir().unwrap();
-    install_argument_recorder(folder.path());
-    let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    install_argument_recorder(dir.path());
+    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
     for access_key in [Some("id"), None] {
         for (script, last) in bucket_scripts(access_key) {
             for shell in test_shells() {
@@ -168,7 +172,7 @@ fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
                     .args(&shell[1..])
                     .arg("-c")
                     .arg(format!("{FIXTURE_SETUP_SCRIPT}{script}"));
-                let output = command.current_dir(folder.path()).output().unwrap();
+                let output = command.current_dir(dir.path()).output().unwrap();
                 assert!(
                     output.status.success() && output.stderr.is_empty(),
                     "{shell:?}: {output:?}"
