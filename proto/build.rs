@@ -2,6 +2,8 @@
 
 use std::error::Error;
 
+/// This directory, as seen from `src/plugin`, whose build script this is.
+const DIRECTORY: &str = "../../proto";
 const PROTOCOLS: [&str; 3] = ["tfplugin6.proto", "go_plugin.proto", "health.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -13,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         );
     }
     for file in PROTOCOLS {
-        println!("cargo::rerun-if-changed=proto/{file}");
+        println!("cargo::rerun-if-changed={DIRECTORY}/{file}");
     }
     // The client side serves the protocol tests.
     tonic_prost_build::configure()
@@ -21,6 +23,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_client(true)
         .btree_map(".")
         .bytes(".")
-        .compile_protos(&PROTOCOLS, &["proto"])?;
+        .compile_protos(&PROTOCOLS, &[DIRECTORY])?;
     Ok(())
 }

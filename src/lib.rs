@@ -16,18 +16,19 @@
 //! * [`blocks`]: resources, data sources, actions, ephemeral resources, lists and functions.
 //! * [`provider`]: the provider's schema and the registry of blocks.
 
-pub mod ambient;
 pub mod backend;
 pub mod blocks;
 pub mod config;
-pub mod core;
 pub mod etcd;
 pub mod fleet;
 pub mod host;
-pub mod input;
-pub mod plugin;
 pub mod provider;
 pub mod store;
+
+pub use terraform_provider_etcd_ambient as ambient;
+pub use terraform_provider_etcd_core as core;
+pub use terraform_provider_etcd_input as input;
+pub use terraform_provider_etcd_plugin as plugin;
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Each layer, which is a top-level module, and the other layers that it may use.
+/// Each layer, which is a top-level module or a crate, and the other layers that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("ambient", &[]),
@@ -32,6 +32,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("provider", &["plugin", "config", "fleet", "blocks"]),
 ];
+
+/// The layers that are crates. The compiler enforces what they use.
+const CRATES: [&str; 4] = ["ambient", "core", "input", "plugin"];
 
 /// The directories of `blocks` that have one file or directory for each block.
 const BLOCK_KIND_DIRS: [&str; 6] = ["resource", "data_source", "action", "ephemeral", "list", "function"];
@@ -87,19 +90,19 @@ fn used_layers(code: &str) -> BTreeSet<String> {
 fn layers_use_only_what_they_may() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut wrong = Vec::new();
-    for (room, allowed) in LAYERS {
+    for (layer, allowed) in LAYERS {
         let mut files = Vec::new();
-        for place in [src.join(room), src.join(format!("{room}.rs"))] {
+        for place in [src.join(layer), src.join(format!("{layer}.rs"))] {
             if place.exists() {
                 collect_rust_files(&place, &mut files);
             }
         }
-        assert!(!files.is_empty(), "the room {room} has no source");
+        assert!(!files.is_empty(), "the layer {layer} has no source");
         for file in files {
             for name in used_layers(&std::fs::read_to_string(&file).unwrap()) {
-                let other_room = LAYERS.iter().any(|(r, _)| *r == name) && name != *room;
-                if other_room && !allowed.contains(&name.as_str()) {
-                    wrong.push(format!("{}: {room} must not use {name}", file.display()));
+                let other_layer = LAYERS.iter().any(|(r, _)| *r == name) && name != *layer;
+                if other_layer && !allowed.contains(&name.as_str()) {
+                    wrong.push(format!("{}: {layer} must not use {name}", file.display()));
                 }
             }
         }
@@ -116,8 +119,8 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
     files.retain(|file| *file != src.join("tests.rs"));
     let mut wrong = Vec::new();
     let src = src.join("blocks");
-    for room in BLOCK_KIND_DIRS.into_iter().filter(|kind| *kind != "function") {
-        for entry in std::fs::read_dir(src.join(room)).unwrap() {
+    for layer in BLOCK_KIND_DIRS.into_iter().filter(|kind| *kind != "function") {
+        for entry in std::fs::read_dir(src.join(layer)).unwrap() {
             let block = entry.unwrap().path().with_extension("");
             let name = block.file_name().unwrap().to_string_lossy();
             // `invocation` is no block: it has the code that all actions share.
@@ -126,11 +129,11 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
             }
             for file in files.iter().filter(|file| !file.with_extension("").starts_with(&block)) {
                 let text = std::fs::read_to_string(file).unwrap();
-                let mut marks = vec![format!("../{room}/{name}"), format!("crate::blocks::{room}::{name}")];
-                if file.starts_with(src.join(room)) {
-                    marks.extend([format!("../{name}/"), format!("{room}::{{")]);
+                let mut marks = vec![format!("../{layer}/{name}"), format!("crate::blocks::{layer}::{name}")];
+                if file.starts_with(src.join(layer)) {
+                    marks.extend([format!("../{name}/"), format!("{layer}::{{")]);
                     // In a block's directory, `super` is that block.
-                    let is_root = file.parent() == Some(&src.join(room)) || file.ends_with("mod.rs");
+                    let is_root = file.parent() == Some(&src.join(layer)) || file.ends_with("mod.rs");
                     marks.push(format!("{}::{name}::", if is_root { "super" } else { "super::super" }));
                 }
                 marks.retain(|mark| text.contains(mark));
@@ -165,12 +168,13 @@ fn no_block_has_a_script() {
 #[test]
 fn every_layer_has_a_dependency_rule() {
     let lib = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")).unwrap();
-    let rooms: BTreeSet<&str> = lib
+    let layers: BTreeSet<&str> = lib
         .lines()
         .filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'))
+        .chain(CRATES)
         .collect();
-    let known: BTreeSet<&str> = LAYERS.iter().map(|(room, _)| *room).collect();
-    assert_eq!(rooms, known);
+    let known: BTreeSet<&str> = LAYERS.iter().map(|(layer, _)| *layer).collect();
+    assert_eq!(layers, known);
 }
 
 #[test]
@@ -237,10 +241,10 @@ fn only_the_init_module_writes_unit_files() {
 /// The ways to name an attribute by a string. The compiler refuses a string in `Value::get` and `Value::set`.
 const ATTRIBUTE_STRING_PATTERNS: &[&str] = &[
     "Attribute::",
-    "Path::of",
+    "Path::from_attribute",
     "Type::Object",
     "Value::object",
-    ".at(&",
+    ".at_path(&",
     ".set_entry(\"",
 ];
 
@@ -262,12 +266,17 @@ fn names_attribute_by_string(code: &str) -> bool {
 fn only_declarations_name_attributes() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = vec![src.join("provider.rs")];
-    for (room, _) in LAYERS.iter().filter(|(_, used)| used.contains(&"plugin")) {
-        collect_rust_files(&src.join(room), &mut files);
+    for (layer, _) in LAYERS.iter().filter(|(_, used)| used.contains(&"plugin")) {
+        collect_rust_files(&src.join(layer), &mut files);
     }
+    files.retain(|file| !file.ends_with("config/declare.rs") && !file.ends_with("config/field.rs"));
     files.retain(|file| names_attribute_by_string(&compact_product_code(file)));
     assert!(files.is_empty(), "use `attributes!` and its fields: {files:#?}");
-    let wrong = ["state.entry(\"id\")", "at.attribute(name)", "Path::of(\"id\")"];
+    let wrong = [
+        "state.entry(\"id\")",
+        "at.attribute(name)",
+        "Path::from_attribute(\"id\")",
+    ];
     assert!(
         wrong.into_iter().all(names_attribute_by_string),
         "the test sees no string"
@@ -348,8 +357,8 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "blocks/resource/member/drift/sentences.rs",
         "core/topology/dial_result.rs",
         "etcd/api/rejection_reason.rs",
-        "host/shell_tunnel.rs",
         "host/framing.rs",
+        "host/shell_tunnel.rs",
         "host/ssh/libssh2/reason.rs",
     ];
     assert_eq!(files_with(reads), readers);
@@ -365,10 +374,11 @@ fn the_wall_clock_and_randomness_have_one_place_each() {
 
 #[test]
 fn the_loops_share_one_survey_and_one_lock() {
-    let declares = |line: &str| line.ends_with(';') && (line.contains("fn survey(") || line.contains("fn lock("));
+    let declares =
+        |line: &str| line.ends_with(';') && (line.contains("fn survey(") || line.contains("fn acquire_cluster_lock("));
     let declared = files_with(|code| code.lines().any(declares));
     assert_eq!(declared, ["core/reconcile/ports/admin.rs"]);
-    let taken = files_with(|code| code.contains("turn.lock("));
+    let taken = files_with(|code| code.contains(".ensure_cluster_lock("));
     assert_eq!(taken, ["core/reconcile/ports/admin.rs"]);
 }
 
@@ -421,10 +431,11 @@ fn warnings_are_rendered_in_their_own_files() {
 fn refusals_have_a_code() {
     let exempt = [
         // The caller gives the code.
-        "left_by_previous_cluster(",
+        "other_cluster_files_error(",
         // These report a timeout, and an invalid configuration of the provider.
-        "take(",
-        "explain(self, error: &ConnectionError)",
+        "take_snapshot(",
+        "run(&self) -> Result<TakenSnapshot",
+        "report_connection_error(self, error: &ConnectionError)",
     ];
     let lacks_code = |code: &str| {
         // A delete says this if the provider is not configured.
@@ -434,7 +445,7 @@ fn refusals_have_a_code() {
                 && ["othing was ", "changed nothing"]
                     .iter()
                     .any(|words| function.contains(words));
-            refuses && !function.contains("coded(") && !exempt.iter().any(|one| function.starts_with(one))
+            refuses && !function.contains("with_default_code(") && !exempt.iter().any(|one| function.starts_with(one))
         })
     };
     let sample = "fn refuse() { Diagnostic::error(summary, \"This step changed nothing.\") }";
@@ -475,14 +486,14 @@ fn code_by_module() -> BTreeMap<PathBuf, String> {
     collect_rust_files(&src, &mut files);
     let modules = files.iter().map(|file| {
         let mut module = file.strip_prefix(&src).unwrap().with_extension("");
-        if module.ends_with("mod") {
+        if module.ends_with("mod") || module.ends_with("lib") {
             module.pop();
         }
         let text = std::fs::read_to_string(file).unwrap();
         (module, text.split("mod tests {").next().unwrap().to_owned())
     });
     let mut code: BTreeMap<PathBuf, String> = modules.collect();
-    code.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "world"));
+    code.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "simulation"));
     code
 }
 
@@ -491,7 +502,7 @@ fn import_graph(code: &BTreeMap<PathBuf, String>) -> Imports {
         let mut at = from.to_owned();
         for part in path.split("::") {
             match part {
-                "crate" => at.clear(),
+                "crate" => at = CRATES.iter().find(|name| from.starts_with(name)).into_iter().collect(),
                 "super" => drop(at.pop()),
                 name => at.push(name),
             }
@@ -543,11 +554,11 @@ fn files_have_no_import_cycle() {
     assert_eq!(modules_in_cycles(import_graph(&code)), Imports::new());
     code.insert(
         "backend/etcd/member/model".into(),
-        "use super::{file, observe::Look};".into(),
+        "use super::{file, observe::ObserveOptions};".into(),
     );
     assert!(
         !modules_in_cycles(import_graph(&code)).is_empty(),
-        "the test sees no circle"
+        "the test sees no cycle"
     );
 }
 
@@ -558,11 +569,14 @@ fn the_parts_of_a_layer_have_no_import_cycle() {
         modules_in_cycles(imports_between_parts(&import_graph(&code))),
         Imports::new()
     );
-    code.insert("fleet/servers/new".into(), "use crate::fleet::members::sight;".into());
+    code.insert(
+        "fleet/servers/new".into(),
+        "use crate::fleet::members::observe_service;".into(),
+    );
     assert!(modules_in_cycles(import_graph(&code)).is_empty());
     assert!(
         !modules_in_cycles(imports_between_parts(&import_graph(&code))).is_empty(),
-        "the test sees no circle"
+        "the test sees no cycle"
     );
 }
 

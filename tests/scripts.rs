@@ -209,7 +209,7 @@ fn settings_are_read_by_one_function() {
     });
 }
 
-/// `old_entries.sh` reads the entries of the log. `foreign.rs` names its directory in a message.
+/// `old_entries.sh` reads the entries of the log. `foreign_member.rs` names its directory in a message.
 #[test]
 fn one_function_decides_whether_a_member_has_data() {
     let allowed = [

@@ -1,9 +1,11 @@
 //! The configuration of the blocks: schemas, decoded models, and shared errors and warnings.
 //!
-//! [`schema`] declares the attributes, and [`model`] reads and checks them. `refusals` and `warnings` have the codes
-//! that belong to no single block.
+//! [`schema`] declares the attributes with the macros of `declare`, [`field`] gives typed access to them, and [`model`]
+//! reads and checks them. `refusals` and `warnings` have the codes that belong to no single block.
 
+pub(crate) mod declare;
 pub mod distribution;
+pub mod field;
 pub mod model;
 pub mod provider;
 pub(crate) mod refusals;

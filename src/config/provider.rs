@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::declare::attributes;
+use crate::config::field::Field;
 use crate::config::ssh_settings::{SshConfig, provider_attributes};
 use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
 use crate::host::Secret;
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::store::s3::Settings;
 use crate::store::stores::Stores;

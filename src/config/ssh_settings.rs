@@ -8,13 +8,13 @@ mod schema;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use crate::config::field::Field;
 use crate::config::schema::durations::{CONNECT_TIMEOUT_RANGE, DurationRange, KEEP_ALIVE_RANGE};
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
 use crate::host::platform::{system_known_hosts, with_home};
 use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
 use crate::input::{self, KeyTextError};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use openssh::{HostQuery, HostSettings, JumpHost};
 

@@ -118,7 +118,7 @@ mod tests {
     use std::process::{Command, Output};
 
     use super::*;
-    use crate::host::{ANSWERS, test_shells};
+    use crate::host::{REPORT_FUNCTIONS, test_shells};
 
     /// Writes two files into an empty directory, with the shell text `sync` in place of the program of that name.
     /// Returns the output and the number of files in the directory.
@@ -130,7 +130,7 @@ mod tests {
             ..FileSpec::owned_by_root(path, 0o600, "text\n")
         });
         let script = format!(
-            "{ANSWERS}{WRITE_FILE_FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}",
+            "{REPORT_FUNCTIONS}{WRITE_FILE_FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}",
             render_file_writes(&files)
         );
         let mut command = Command::new(shell[0]);

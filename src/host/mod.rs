@@ -70,7 +70,7 @@ pub use known_hosts::HostKey;
 pub use mounts::MOUNT_FUNCTIONS;
 pub use output::Output;
 pub use privilege::PRIVILEGE_FUNCTIONS;
-pub use reported_values::{REPORT_FUNCTIONS as ANSWERS, ReportParseError};
+pub use reported_values::{REPORT_FUNCTIONS, ReportParseError};
 pub use script::Script;
 pub use secret::Secret;
 #[cfg(test)]

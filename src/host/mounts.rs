@@ -3,13 +3,13 @@
 use crate::host::Fragment;
 
 /// Shell functions that find mounts and delete without crossing them: `mounts`, `decode`, `nothing_mounted_below`,
-/// `delete_trees`, `close_folders`. They need [`super::ANSWERS`], which every script has.
+/// `delete_trees`, `close_folders`. They need [`super::REPORT_FUNCTIONS`], which every script has.
 pub const MOUNT_FUNCTIONS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, test_shells};
+    use crate::host::{DISK_SYNC_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
     use std::process::{Command, Output};
 
     /// Runs the shell text in a private mount namespace, once in each installed shell. Runs nothing without root.
@@ -24,7 +24,7 @@ mod tests {
             command
                 .args([
                     "-euc",
-                    &format!("cd \"$1\"\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{MOUNT_FUNCTIONS}{text}"),
+                    &format!("cd \"$1\"\n{REPORT_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{MOUNT_FUNCTIONS}{text}"),
                     "sh",
                 ])
                 .arg(folder.path());

@@ -11,7 +11,7 @@ pub enum Severity {
 /// The diagnostic codes of the protocol layer. Blocks define theirs in `warnings.rs`.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum ProtocolCode {
+pub enum ProtocolCode {
     #[strum(serialize = "private-state-missing")]
     RememberedValueMissing,
     #[strum(serialize = "messages-left-out")]

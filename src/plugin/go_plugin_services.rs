@@ -24,14 +24,14 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Implements go-plugin's controller, broker, stdio and health services. Their streams end when the controller cancels
 /// `shutdown_token`.
 #[derive(Debug, Clone)]
-pub struct GoPluginServices {
+pub(crate) struct GoPluginServices {
     shutdown_token: CancellationToken,
 }
 
 impl GoPluginServices {
     /// Creates the services, which run until the token is canceled.
     #[must_use]
-    pub fn new(shutdown_token: CancellationToken) -> Self {
+    pub(crate) fn new(shutdown_token: CancellationToken) -> Self {
         Self { shutdown_token }
     }
 

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 /// The major version of Terraform's plugin protocol that the provider speaks.
-pub const PROTOCOL_VERSION: u32 = 6;
+pub(crate) const PROTOCOL_VERSION: u32 = 6;
 
 /// Version of go-plugin's own handshake.
 const CORE_PROTOCOL_VERSION: u32 = 1;
@@ -18,7 +18,7 @@ const COOKIE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca
 
 /// Terraform's settings for the process, read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Handshake {
+pub(crate) struct Handshake {
     pub listen: ListenConfig,
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
@@ -45,7 +45,7 @@ pub enum ListenConfig {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// The magic cookie is missing, so a person and not Terraform started the process.
     #[error(
         "This is a Terraform provider: Terraform (or OpenTofu) starts it by itself, and it does nothing on its own.\n\
@@ -61,7 +61,7 @@ pub enum HandshakeError {
 impl ListenConfig {
     /// The default way to listen: a Unix socket where the system has them, and otherwise any TCP port.
     #[must_use]
-    pub fn platform_default() -> Self {
+    pub(crate) fn platform_default() -> Self {
         if cfg!(unix) {
             Self::Unix {
                 directory: None,
@@ -81,7 +81,7 @@ impl Handshake {
     /// # Errors
     /// [`HandshakeError::NoCookie`] when Terraform did not start this process, [`HandshakeError::BadPort`] for a
     /// port limit that is no number.
-    pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
+    pub(crate) fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
         if variable(COOKIE_NAME).as_deref() != Some(COOKIE) {
             return Err(HandshakeError::NoCookie);
         }
@@ -119,7 +119,7 @@ impl Handshake {
     /// `certificate` is the server certificate in DER. A client that requests multiplexing gets an explicit `false`, so
     /// that it can report the lack of support.
     #[must_use]
-    pub fn response_line(&self, address: &Address, certificate: Option<&[u8]>) -> String {
+    pub(crate) fn response_line(&self, address: &Address, certificate: Option<&[u8]>) -> String {
         let certificate = certificate.map(|der| STANDARD_NO_PAD.encode(der)).unwrap_or_default();
         let multiplexing = if self.requests_multiplexing { "|false" } else { "" };
         format!(

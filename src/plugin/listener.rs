@@ -169,7 +169,7 @@ async fn secure_and_send_connection(
 fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenError> {
     use std::os::unix::fs::PermissionsExt as _;
 
-    let nanoseconds = crate::ambient::clock::since_unix_epoch().subsec_nanos();
+    let nanoseconds = terraform_provider_etcd_ambient::clock::since_unix_epoch().subsec_nanos();
     let path = directory.join(format!("plugin{}-{nanoseconds}", std::process::id()));
     let unix = |source| ListenError::Unix {
         path: path.clone(),

@@ -1,6 +1,6 @@
 //! Log lines for Terraform: one JSON object a line on standard error, in the form of HashiCorp's hclog.
 //!
-//! Only this crate's own events are written. Libraries log the data that passes through them, which includes secrets.
+//! Only the provider's own events are written. Libraries log the data that passes through them, which includes secrets.
 
 use std::fmt::Debug;
 use std::io::Write;
@@ -18,8 +18,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::text;
-use crate::ambient::clock;
-use crate::input::redact;
+use terraform_provider_etcd_ambient::clock;
+use terraform_provider_etcd_input::redact;
 
 /// The size limit of one log field. All fields together may take twice as much, since Terraform reads lines of up to 64
 /// KiB.
@@ -28,7 +28,7 @@ const MAX_FIELD_BYTES: usize = 24 * 1024;
 /// Starts logging to standard error, at the level that the environment sets.
 ///
 /// `short_name` is the provider's, as in `TF_LOG_PROVIDER_<SHORT NAME>`. Without any variable nothing is written.
-pub fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
+pub(crate) fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
     let level = level_from_environment(short_name, variable);
     if level != LevelFilter::OFF {
         // Fails only if the process has a subscriber already, which is then the one to keep.
@@ -72,9 +72,9 @@ impl<W> HclogLayer<W> {
     }
 }
 
-/// The prefix of our own modules' names.
+/// The name of the provider's main crate. The names of its other crates begin with it, and end with their layer.
 fn crate_name() -> &'static str {
-    env!("CARGO_CRATE_NAME")
+    env!("CARGO_CRATE_NAME").trim_end_matches("_plugin")
 }
 
 impl<S, W> Layer<S> for HclogLayer<W>
@@ -142,7 +142,8 @@ fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String 
     fields.insert("@message".into(), message);
     fields.insert("@timestamp".into(), now.into());
     let module = target.strip_prefix(crate_name()).unwrap_or(target);
-    let module = format!("provider{}", module.replace("::", "."));
+    let module = format!("provider.{}", module.trim_start_matches(['_', ':']).replace("::", "."));
+    let module = module.trim_end_matches('.');
     fields.insert("@module".into(), module.into());
     let mut line = Value::Object(fields).to_string();
     line.push('\n');

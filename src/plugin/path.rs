@@ -41,7 +41,7 @@ impl Path {
     }
 
     #[must_use]
-    pub fn with_step(&self, step: Step) -> Self {
+    pub(crate) fn with_step(&self, step: Step) -> Self {
         let mut steps = self.0.clone();
         steps.push(step);
         Self(steps)
@@ -51,13 +51,13 @@ impl Path {
     /// and perhaps one element of it. Of a longer path, OpenTofu and Terraform 1.11 use only the last name, and show an
     /// unrelated attribute of that name, or none.
     #[must_use]
-    pub fn truncated_for_terraform(&self) -> Self {
+    pub(crate) fn truncated_for_terraform(&self) -> Self {
         let element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
         Self(self.0.iter().take(1 + usize::from(element)).cloned().collect())
     }
 
     /// Whether `text` contains the name of the path's last attribute. True if the path has no attribute.
-    pub fn is_named_in(&self, text: &str) -> bool {
+    pub(crate) fn is_named_in(&self, text: &str) -> bool {
         let mut names = self.0.iter().filter_map(|step| match step {
             Step::Attribute(name) => Some(name),
             Step::Key(_) | Step::Index(_) => None,
@@ -66,7 +66,7 @@ impl Path {
     }
 
     /// The steps, outermost first.
-    pub fn steps(&self) -> &[Step] {
+    pub(crate) fn steps(&self) -> &[Step] {
         &self.0
     }
 }

@@ -13,7 +13,7 @@ use super::value::Value;
 /// the result differs from `prior`, computed attributes become unknown, unless they keep their state. Without a
 /// difference the plan *is* the prior state.
 #[must_use]
-pub fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
+pub(crate) fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
     let mut planned = proposed;
     fill_defaults(&schema.attributes, &mut planned, config);
     set_write_only_to_null(&schema.attributes, &mut planned);
@@ -26,7 +26,7 @@ pub fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, config:
 
 /// A configuration with the schema's defaults where it has null, for blocks that have no plan.
 #[must_use]
-pub fn with_defaults(schema: &Schema, config: &Value) -> Value {
+pub(crate) fn with_defaults(schema: &Schema, config: &Value) -> Value {
     let mut filled = config.clone();
     fill_defaults(&schema.attributes, &mut filled, config);
     filled
@@ -147,7 +147,7 @@ fn matches_config(config: &Value, value: &Value) -> bool {
 
 /// Whether two values of a type are the same; the order in sets doesn't count.
 #[must_use]
-pub fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
+pub(crate) fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
     match (r#type, one, other) {
         (Type::List(of), Value::List(ones), Value::List(others)) => {
             ones.len() == others.len() && ones.iter().zip(others).all(|(one, other)| values_equal(of, one, other))
@@ -187,7 +187,7 @@ pub fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
 
 /// Returns the paths of the `requires_replace` attributes that differ between `prior` and `planned`.
 #[must_use]
-pub fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
+pub(crate) fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
     let mut found = Vec::new();
     if !prior.is_null() && !planned.is_null() {
         collect_replacements(&schema.attributes, prior, planned, &Path::root(), &mut found);
@@ -263,14 +263,14 @@ fn any_attribute(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) ->
 }
 
 /// Sets all write-only attributes to null, at any depth.
-pub fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value) {
+pub(crate) fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value) {
     set_null_where(attributes, value, &|one, _| one.write_only);
 }
 
 /// Derives a configuration from a state. Omits attributes that are write-only, computed-only or deprecated, or that
 /// have their default value.
 #[must_use]
-pub fn config_from_state(schema: &Schema, state: &Value) -> Value {
+pub(crate) fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
     set_null_where(&schema.attributes, &mut config, &|one, value| {
         one.write_only
@@ -307,7 +307,7 @@ fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&A
 
 /// An error for every write-only value in a configuration, for a Terraform that would store it.
 #[must_use]
-pub fn refuse_write_only(schema: &Schema, config: &Value) -> Diagnostics {
+pub(crate) fn refuse_write_only(schema: &Schema, config: &Value) -> Diagnostics {
     let mut found = Diagnostics::new();
     collect_write_only_errors(&schema.attributes, config, &Path::root(), &mut found);
     found
@@ -343,7 +343,7 @@ fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Pa
 }
 
 /// Replaces unknown values with null, since a state can't have them. Returns the paths of the replaced values.
-pub fn set_unknowns_to_null(value: &mut Value, path: &Path) -> Vec<Path> {
+pub(crate) fn set_unknowns_to_null(value: &mut Value, path: &Path) -> Vec<Path> {
     match value {
         Value::Unknown => {
             *value = Value::Null;

@@ -27,10 +27,10 @@ use super::value::{Value, from_value};
 const PRIVATE_STATE_PREFIX: &[u8] = b"remembered=";
 
 /// The values of remembered attributes by name, as private state has them.
-pub type SavedValues = BTreeMap<String, Json>;
+pub(crate) type SavedValues = BTreeMap<String, Json>;
 
 /// A state with its remembered values restored, as the block sees it.
-pub struct RestoredState {
+pub(crate) struct RestoredState {
     /// The state, including the values of remembered attributes.
     pub state: Value,
     /// The block's own part of the private state.
@@ -53,14 +53,14 @@ fn attribute_type(one: &Attribute) -> Type {
 }
 
 #[must_use]
-pub fn has_remembered_attributes(schema: &Schema) -> bool {
+pub(crate) fn has_remembered_attributes(schema: &Schema) -> bool {
     remembered_attributes(schema).next().is_some()
 }
 
 /// Whether `value` has null for a remembered attribute that the configuration sets. That shows that this Terraform
 /// supports write-only attributes.
 #[must_use]
-pub fn terraform_omitted_values(schema: &Schema, config: &Value, value: &Value) -> bool {
+pub(crate) fn terraform_omitted_values(schema: &Schema, config: &Value, value: &Value) -> bool {
     !value.is_null()
         && remembered_attributes(schema)
             .any(|(one, _)| !config.entry(one.name).is_null() && value.entry(one.name).is_null())
@@ -69,7 +69,7 @@ pub fn terraform_omitted_values(schema: &Schema, config: &Value, value: &Value) 
 /// Restores the remembered values into a state, from private state or from the attributes that carry them over a state
 /// upgrade.
 #[must_use]
-pub fn restore_values(schema: &Schema, mut state: Value, private: &[u8]) -> RestoredState {
+pub(crate) fn restore_values(schema: &Schema, mut state: Value, private: &[u8]) -> RestoredState {
     let (saved_values, block_private_state) = decode_private_state(private);
     let mut missing_attribute = None;
     if !state.is_null() {
@@ -100,7 +100,7 @@ pub fn restore_values(schema: &Schema, mut state: Value, private: &[u8]) -> Rest
 }
 
 /// Copies remembered attributes from the configuration into a plan in which they are null.
-pub fn fill_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
+pub(crate) fn fill_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
     if planned.is_null() {
         return;
     }
@@ -118,7 +118,7 @@ pub fn fill_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
 
 /// Copies the nested attributes whose changes are ignored from the plan into the prior state, so that no block sees a
 /// change in them.
-pub fn copy_ignored_attributes(schema: &Schema, prior: &mut Value, planned: &Value) {
+pub(crate) fn copy_ignored_attributes(schema: &Schema, prior: &mut Value, planned: &Value) {
     for (one, next) in remembered_attributes(schema) {
         let mut value = prior.entry(one.name).clone();
         let now = planned
@@ -142,7 +142,7 @@ fn without_ignored_attribute(value: &Value, next: RememberedSpec) -> Value {
 
 /// Sets the revision text of each remembered attribute. If a state in `before` has the same value, its revision is
 /// kept.
-pub fn update_revisions(schema: &Schema, value: &mut Value, before: &[&Value]) {
+pub(crate) fn update_revisions(schema: &Schema, value: &mut Value, before: &[&Value]) {
     if value.is_null() {
         return;
     }
@@ -235,7 +235,7 @@ fn without_nulls(json: Json) -> Json {
 }
 
 /// Sets the remembered attributes of a plan or state to null, and returns their values.
-pub fn extract_values(schema: &Schema, value: &mut Value) -> SavedValues {
+pub(crate) fn extract_values(schema: &Schema, value: &mut Value) -> SavedValues {
     let mut saved = SavedValues::new();
     if value.is_null() {
         return saved;
@@ -252,7 +252,7 @@ pub fn extract_values(schema: &Schema, value: &mut Value) -> SavedValues {
 
 /// Moves the remembered values of an older state into their carry-over attributes, since a state upgrade has no private
 /// state.
-pub fn carry_over_values(schema: &Schema, state: &mut Value) {
+pub(crate) fn carry_over_values(schema: &Schema, state: &mut Value) {
     if state.is_null() {
         return;
     }
@@ -265,7 +265,7 @@ pub fn carry_over_values(schema: &Schema, state: &mut Value) {
 }
 
 /// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
-pub fn keep_carry_over_if_unchanged(schema: &Schema, stored: &Value, planned: &mut Value) {
+pub(crate) fn keep_carry_over_if_unchanged(schema: &Schema, stored: &Value, planned: &mut Value) {
     let carries = |(_, next): &(&Attribute, RememberedSpec)| !stored.entry(next.carry_over_attribute).is_null();
     if remembered_attributes(schema).any(|one| carries(&one)) {
         let mut same = planned.clone();
@@ -295,7 +295,7 @@ fn update_revisions_of_set_values(schema: &Schema, state: &mut Value) {
 
 /// Encodes the remembered values and the block's own private state into one private state.
 #[must_use]
-pub fn encode_private_state(saved: &SavedValues, own: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_private_state(saved: &SavedValues, own: &[u8]) -> Vec<u8> {
     if saved.is_empty() {
         return own.to_vec();
     }
@@ -319,7 +319,7 @@ fn decode_private_state(private: &[u8]) -> (SavedValues, Vec<u8>) {
 
 /// Joins the revision texts of all remembered attributes of a state. `None` if it has no revision.
 #[must_use]
-pub fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
+pub(crate) fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
     let texts: Vec<&str> = remembered_attributes(schema)
         .filter_map(|(_, next)| state.entry(next.revision_attribute).as_str())
         .collect();
@@ -328,14 +328,14 @@ pub fn joined_revisions(schema: &Schema, state: &Value) -> Option<String> {
 
 /// Returns an object with only the remembered attributes of a state.
 #[must_use]
-pub fn select_remembered_values(schema: &Schema, state: &Value) -> Value {
+pub(crate) fn select_remembered_values(schema: &Schema, state: &Value) -> Value {
     let values = remembered_attributes(schema).map(|(one, _)| (one.name.to_owned(), state.entry(one.name).clone()));
     Value::Map(values.collect())
 }
 
 /// Fills the null remembered attributes of a state or configuration from `values`.
 #[must_use]
-pub fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Value) -> Value {
+pub(crate) fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Value) -> Value {
     for (one, _) in remembered_attributes(schema) {
         if state.entry(one.name).is_null() {
             state.set_entry(one.name, values.entry(one.name).clone());
@@ -347,7 +347,7 @@ pub fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Valu
 /// Maps a path inside a remembered attribute, which Terraform can't see, to the path of its revision. Other paths stay
 /// unchanged.
 #[must_use]
-pub fn path_visible_to_terraform(schema: &Schema, path: Path) -> Path {
+pub(crate) fn path_visible_to_terraform(schema: &Schema, path: Path) -> Path {
     let Some(Step::Attribute(first)) = path.steps().first() else {
         return path;
     };

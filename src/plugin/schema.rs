@@ -124,7 +124,8 @@ impl Attribute {
         Self::plain(name, Type::Bool)
     }
 
-    pub fn list(name: &'static str, of: Type) -> Self {
+    #[cfg(test)]
+    pub(crate) fn list(name: &'static str, of: Type) -> Self {
         Self::plain(name, Type::List(Box::new(of)))
     }
 

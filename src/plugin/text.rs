@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 
 use super::schema::{Attribute, AttributeKind, Presence};
 use super::value::Value;
-use crate::input::redact;
+use terraform_provider_etcd_input::redact;
 
 /// The maximum number of characters in a single line, such as a summary or an action's progress.
 const MAX_LINE_CHARS: usize = 1000;
@@ -61,7 +61,7 @@ pub fn sanitize_line(text: &str) -> String {
 /// Sanitizes a text of several lines. Indents those that look like Terraform's own, and truncates long text with a
 /// note.
 #[must_use]
-pub fn sanitize_multiline(text: &str) -> String {
+pub(crate) fn sanitize_multiline(text: &str) -> String {
     let text = redact(text);
     let end = (0..=MAX_DETAIL_BYTES.min(text.len()))
         .rev()
@@ -86,7 +86,7 @@ pub fn sanitize_multiline(text: &str) -> String {
 
 /// Replaces the characters that a terminal would not simply display. Line breaks and tabs stay.
 #[must_use]
-pub fn replace_unprintable(text: &str) -> String {
+pub(crate) fn replace_unprintable(text: &str) -> String {
     text.chars().map(to_printable).collect()
 }
 
@@ -209,7 +209,7 @@ fn json_is_printable(json: &Json) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugin::schema::Type;
+    use crate::schema::Type;
     use proptest::prelude::*;
 
     /// Whether a terminal acts on the character. Uses Unicode's ranges, independently of the code under test.

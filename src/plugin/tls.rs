@@ -19,7 +19,7 @@ const SERVER_NAME: &str = "localhost";
 
 /// Why no TLS could be set up.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub(crate) enum TlsError {
     /// `PLUGIN_CLIENT_CERT` does not hold a certificate in PEM.
     #[error("PLUGIN_CLIENT_CERT holds no certificate in PEM")]
     ClientCertificate(#[source] rustls::pki_types::pem::Error),
@@ -31,7 +31,7 @@ pub enum TlsError {
 
 /// The TLS configuration and certificate of the gRPC server.
 #[derive(Debug)]
-pub struct ServerTls {
+pub(crate) struct ServerTls {
     pub config: Arc<ServerConfig>,
     /// The server certificate in DER, for the handshake line.
     pub certificate: Vec<u8>,
@@ -42,7 +42,7 @@ impl ServerTls {
     ///
     /// # Errors
     /// When the PEM holds no certificate, or a certificate can't be made.
-    pub fn new(client_certificate: &str) -> Result<Self, TlsError> {
+    pub(crate) fn new(client_certificate: &str) -> Result<Self, TlsError> {
         let trusted_certificate =
             CertificateDer::from_pem_slice(client_certificate.as_bytes()).map_err(TlsError::ClientCertificate)?;
         let (certificate, key) = generate_self_signed()?;

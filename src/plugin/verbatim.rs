@@ -82,7 +82,7 @@ fn json_controls_terminal(json: &Json) -> bool {
 /// occur in `given` are the user's own, and stay.
 ///
 /// An argument becomes null, since Terraform may write it into a configuration. A computed attribute is sanitized.
-pub fn withhold_unsafe_strings(attributes: &[Attribute], found: &mut Value, user_values: &Value) -> Diagnostics {
+pub(crate) fn withhold_unsafe_strings(attributes: &[Attribute], found: &mut Value, user_values: &Value) -> Diagnostics {
     let mut withholding = UnsafeStringFilter {
         user_values,
         warnings: Diagnostics::new(),
@@ -184,7 +184,7 @@ fn contains_string(value: &Value, text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugin::schema::Type;
+    use crate::schema::Type;
 
     #[test]
     fn harmless_text_passes() {

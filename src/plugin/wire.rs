@@ -61,7 +61,7 @@ fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
 
 /// Encodes the identity schema of a resource. `None` if the resource has no identity attributes.
 #[must_use]
-pub fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
+pub(crate) fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
     let one = |one: &Attribute| pb::resource_identity_schema::IdentityAttribute {
         name: one.name.to_owned(),
         r#type: match &one.kind {
@@ -80,7 +80,7 @@ pub fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceId
 }
 
 #[must_use]
-pub fn encode_function(function: &dyn Function) -> pb::Function {
+pub(crate) fn encode_function(function: &dyn Function) -> pb::Function {
     let parameter = |one: &Parameter| pb::function::Parameter {
         name: one.name.to_owned(),
         r#type: encode_type(&one.r#type),
@@ -148,7 +148,7 @@ pub fn encode_diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
 }
 
 #[must_use]
-pub fn encode_function_error(text: &str, argument: Option<i64>) -> pb::FunctionError {
+pub(crate) fn encode_function_error(text: &str, argument: Option<i64>) -> pb::FunctionError {
     pb::FunctionError {
         text: text::sanitize_multiline(text),
         function_argument: argument,

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use terraform_provider_etcd::config::field::MAX_DEPTH;
 use terraform_provider_etcd::plugin::block::Provider;
-use terraform_provider_etcd::plugin::field::MAX_DEPTH;
 use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Type};
 use terraform_provider_etcd::provider;
 

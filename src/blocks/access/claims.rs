@@ -18,8 +18,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 use super::QUERY_TIMEOUT;
+use crate::config::field::Field;
 use crate::config::schema::access::{AUTH, USER, name_or_key};
-use crate::plugin::field::Field;
 
 /// A key, a user, a role or the access control of a cluster: an entity in etcd that a Terraform object can own.
 pub struct AccessEntity {

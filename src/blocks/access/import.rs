@@ -2,14 +2,14 @@
 
 use super::{error_diagnostic, unrepresentable_name_refusal};
 use crate::blocks::import::{import_id, read_cluster};
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, name_or_key};
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ImportRequest, ImportResponse};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::{UnsafeTextError, as_safe_text};

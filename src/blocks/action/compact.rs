@@ -5,15 +5,15 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, Invocation, MaintenanceBackend};
+use crate::config::declare::attributes;
+use crate::config::field::Field;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 

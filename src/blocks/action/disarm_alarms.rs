@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id};
+use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
@@ -14,7 +15,6 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id, surveyed_members};
+use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
 use crate::core::reconcile::maintenance::take_turn_and_survey;
@@ -12,7 +13,6 @@ use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

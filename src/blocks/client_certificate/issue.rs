@@ -4,13 +4,13 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::model;
+use crate::config::field::Field;
 use crate::config::model::ca_keys::{CaKeyError, CaKeys};
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::membership::remedy::Remedy;
 use crate::etcd::certificates::{LeafRequest, PrivateKeyPem, parse};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 pub struct IssuedCertificate {

@@ -2,12 +2,12 @@
 
 use time::Duration;
 
+use crate::config::field::Field;
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
 use crate::config::warnings::SharedWarning;
 use crate::etcd::certificates::DEFAULT_LEAF_LIFETIME;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// The default lifetime of an ephemeral client certificate: longer than any Terraform run.

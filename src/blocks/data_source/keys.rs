@@ -12,13 +12,13 @@ use crate::blocks::access::warnings::AccessWarning;
 use crate::blocks::access::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, data_source_error, unrepresentable_name_refusal,
 };
+use crate::config::declare::attributes;
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
 use crate::etcd::api::keys::KeyListing;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::ambient::clock;
+use crate::config::declare::{attributes, object};
 use crate::config::schema::snapshot::check_directory;
 use crate::config::warnings::SharedWarning;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
-use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::k3s::server::install::read_kubeconfig;
+use crate::config::declare::attributes;
 use crate::config::model::k3s::{API_PORT, K3sClusterModel};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};

@@ -4,13 +4,13 @@ mod flows;
 
 use std::collections::BTreeMap;
 
+use crate::config::declare::{attributes, object};
 use crate::config::model::{mocked, server as model};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::diagram::Diagram;
 use crate::core::topology::{ClusterName, Domain, PeerAddressView, Scheme, ServerName, Topology};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::codec::attributes_type;
-use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;

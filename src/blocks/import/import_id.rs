@@ -1,15 +1,15 @@
 //! The input of an import: an ID in JSON, or an identity (Terraform 1.12 and later).
 
 use super::import_error;
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::{SERVER, arguments};
 use crate::plugin::block::ImportRequest;
 use crate::plugin::codec::{attributes_type, decode_user_json};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 

@@ -7,6 +7,7 @@ use crate::backend::k3s::server::model::AGENT_TOKEN_FILE_PREFIX;
 use crate::backend::k3s::{REPORT_K3S_FUNCTIONS, unit};
 use crate::blocks::import::import_id::ImportTarget;
 use crate::blocks::import::{import_error, import_error_with_code, query_all_servers, with_pinned_host_keys};
+use crate::config::declare::object;
 use crate::config::model::k3s::DEFAULT_ADDRESS_POOL;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
@@ -18,7 +19,6 @@ use crate::etcd::yaml;
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Fragment, Script, Secret};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 

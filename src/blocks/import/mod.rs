@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
+use crate::config::declare::object;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
@@ -26,7 +27,6 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Fragment, Host, RunError, Script};
 use crate::plugin::block::ImportResponse;
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};

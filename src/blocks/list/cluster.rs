@@ -10,11 +10,11 @@ use async_trait::async_trait;
 use futures::future::join_all;
 
 use crate::backend::etcd::cluster::servers::list_cluster_names;
+use crate::config::declare::{attributes, object};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource};
-use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Number, Value, from_value};

@@ -2,6 +2,7 @@
 //! bootstrap, since its create ends before its members start.
 
 use crate::config::distribution::Distribution;
+use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, set_phase};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::SharedWarning;
@@ -9,7 +10,6 @@ use crate::core::membership::bootstrap_phase::RefreshedBootstrapState;
 use crate::core::reconcile::session::Session;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Writes the bootstrap phase that a refresh found into the state, and records it in the session for the plan. Returns

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::config::distribution::Distribution;
+use crate::config::field::Field;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::warnings::SharedWarning;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 
 /// Returns a warning that says where the data of an earlier cluster is, before an empty one is bootstrapped. `aside`
 /// has the directories by server. `None` if there are none.

@@ -1,6 +1,7 @@
 //! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
 //! has created or planned. The decisions are in [`crate::core::membership::object_id`].
 
+use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
@@ -9,7 +10,6 @@ use crate::core::membership::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Describes a resource type for members, `etcd_member` or `etcd_k3s_server`, for the ownership checks of its plans.

@@ -13,7 +13,7 @@ pub(crate) enum OutdatedStateRefusal {
     #[strum(serialize = "token")]
     UnknownToken(Vec<String>),
     #[strum(serialize = "authorities")]
-    UnknownCas(Vec<String>),
+    CasNotInState(Vec<String>),
     /// The address translation rules of a k3s cluster would drop these voters, whose servers are not in the state.
     #[strum(serialize = "voters")]
     UnknownVoters(Vec<String>),
@@ -27,7 +27,7 @@ impl OutdatedStateRefusal {
                 "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
                 servers.join(", ")
             ),
-            Self::UnknownCas(servers) => format!(
+            Self::CasNotInState(servers) => format!(
                 "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
                  make these servers trust the retired CA again.",
                 servers.join(", ")

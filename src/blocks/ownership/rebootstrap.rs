@@ -5,6 +5,7 @@ use super::bootstrapped::{
     is_all_data_lost, is_bootstrapped_in_state, observed_bootstrapped, with_known_bootstrap_phase,
 };
 use super::objects::refuse_if_at_two_addresses;
+use crate::config::field::Field;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
@@ -14,7 +15,6 @@ use crate::core::membership::rebootstrap::PlannedCluster;
 use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// The advice for a cluster that Terraform replaces because it is tainted. A plan can't refuse that: Terraform does not

@@ -1,5 +1,6 @@
 //! A snapshot's configuration.
 
+use crate::config::field::Field;
 use crate::config::model::cluster;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::mocked::without_mocked_ports;
@@ -8,7 +9,6 @@ use crate::config::schema::snapshot::SNAPSHOT;
 pub use crate::config::schema::snapshot::SnapshotModel;
 use crate::core::membership::snapshot::Retention;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::store::destination::SnapshotDestination;

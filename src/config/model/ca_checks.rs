@@ -3,6 +3,7 @@
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
+use crate::config::field::Field;
 use crate::config::refusals::{RefusalCode, SharedRefusal};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, CaModel, TLS};
 use crate::config::warnings::SharedWarning;
@@ -12,7 +13,6 @@ use crate::etcd::certificates::{
 use crate::etcd::version::MinorVersion;
 use crate::input::{diagnose_key_text, normalize_whitespace};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

@@ -6,11 +6,11 @@ use crate::core::membership::leadership::LeaderPreference;
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
+use crate::config::field::Field;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 pub use crate::config::schema::cluster::{CaModel, ClusterCas, ClusterModel, RestoreModel, TlsModel};
 use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError, timing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

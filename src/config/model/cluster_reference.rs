@@ -1,9 +1,9 @@
 //! The write-only `cluster` argument of resources that belong to a cluster. Terraform does not store it, so
 //! `cluster_revision` shows its changes.
 
+use crate::config::declare::attributes;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
-use crate::plugin::declare::attributes;
 use crate::plugin::schema::{Attribute, RememberedSpec};
 
 attributes! {

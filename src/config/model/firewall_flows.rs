@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::config::declare::{attributes, object};
+use crate::config::field::Field;
 use crate::config::model::k3s::API_PORT;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
 use crate::config::schema::server::SERVER;
@@ -9,8 +11,6 @@ use crate::core::topology::links::K3S_LINK_PORT;
 use crate::core::topology::translation::{ETCD_PORTS, KUBELET_PORT, WIREGUARD_PORT};
 use crate::core::topology::{Address, LINK_PORT};
 use crate::plugin::codec::attributes_type;
-use crate::plugin::declare::{attributes, object};
-use crate::plugin::field::Field;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 

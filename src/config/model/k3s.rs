@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use crate::config::declare::object;
 use crate::config::model::cluster::{self, ClusterModel};
 use crate::config::model::server;
 use crate::config::schema::cluster::CLUSTER;
@@ -10,7 +11,6 @@ use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 pub use crate::config::schema::k3s::{DEFAULT_ADDRESS_POOL, Datastore, K3sClusterModel};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{AddressTranslation, ServerName, Topology, VirtualAddressPool};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config::field::MapField;
 use crate::config::schema::cluster::CLUSTER;
-use crate::plugin::field::MapField;
 use crate::plugin::value::Value;
 
 /// Restores the prior state's entries for the servers whose update did not happen. `unwritten` are servers that were

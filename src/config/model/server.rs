@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use crate::config::field::Field;
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
 use crate::core::topology::{Address, AddressField, NetworkName, Server, ServerField, ServerName};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

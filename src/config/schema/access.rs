@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::cluster::{ClusterModel, inputs_for_client_blocks};
-use crate::plugin::declare::attributes;
+use crate::config::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 

@@ -1,8 +1,8 @@
 //! The attributes of `etcd_client_certificate`.
 
 use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel, common_inputs};
+use crate::config::declare::attributes;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
-use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 attributes! {

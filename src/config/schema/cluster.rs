@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::server::ServerModel;
+use crate::config::declare::{DeclaredType, attributes};
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
 use crate::core::topology::{Address, AdvertisedUrlKind, Domain};
-use crate::plugin::declare::{DeclaredType, attributes};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::{Value, from_value};

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::plugin::declare::attributes;
+use crate::config::declare::attributes;
+use crate::config::field::Field;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

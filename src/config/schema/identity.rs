@@ -1,6 +1,6 @@
 //! The attributes of Terraform's resource identities, and of import IDs.
 
-use crate::plugin::declare::attributes;
+use crate::config::declare::attributes;
 
 attributes! {
     /// The identity of a cluster, or of a resource in a cluster, for an import. Each resource type has some of these

@@ -6,12 +6,12 @@ use serde::Deserialize;
 
 use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel};
 use super::{checks, cluster};
+use crate::config::declare::{DeclaredType, attributes};
 use crate::config::schema::download_password::DOWNLOAD;
 use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
 use crate::host::{Secret, calendar};
-use crate::plugin::declare::{DeclaredType, attributes};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::{Value, from_value};

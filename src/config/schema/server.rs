@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::checks;
-use crate::plugin::declare::attributes;
+use crate::config::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 /// etcd's default port for peers.

@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use super::checks;
 use super::cluster::{ClusterModel, inputs_without_ca_keys};
+use crate::config::declare::attributes;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::store::stores::Stores;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::durations::TIMEOUT_RANGE;
-use crate::plugin::declare::attributes;
+use crate::config::declare::attributes;
+use crate::config::field::Field;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 
 use super::openssh::HostSettingsCache;
+use crate::config::declare::attributes;
 use crate::config::schema::checks;
-use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
 attributes! {

@@ -138,7 +138,7 @@ impl FakeEtcd {
             AuthCall::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
             AuthCall::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
             AuthCall::GrantPermission(role, range, access) => {
-                drop(self.roles.get_mut(&role).unwrap().insert(range, access))
+                self.roles.get_mut(&role).unwrap().insert(range, access);
             }
             AuthCall::RevokePermission(role, range) => {
                 assert!(self.roles.get_mut(&role).unwrap().remove(&range).is_some())

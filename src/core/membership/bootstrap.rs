@@ -89,7 +89,7 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>)
 /// Permits are issued again only while no server holds data. They are valid for exactly the servers and peer ports that
 /// they were issued for: members that start with different ones would form different clusters. `other_ports`: whether
 /// any peer port has changed.
-pub fn decide_resumed_bootstrap(
+pub(crate) fn decide_resumed_bootstrap(
     token: &str,
     initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
@@ -185,7 +185,7 @@ fn decide_changed_bootstrap(
 
 /// Whether a quorum of the initial members was observed to hold data. From then on, the member list defines the
 /// cluster.
-pub fn initial_quorum_has_data<'a>(
+pub(crate) fn initial_quorum_has_data<'a>(
     initial_members: &BTreeSet<String>,
     observation: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {

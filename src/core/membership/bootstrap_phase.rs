@@ -86,7 +86,7 @@ impl BootstrapPhase {
 
 /// Whether a quorum of the initial members, which all got a permit, has data or has lost both token and permit. A
 /// machine that was reinstalled may have had data.
-pub fn may_have_had_quorum<'a>(
+pub(crate) fn may_have_had_quorum<'a>(
     token: &str,
     initial_members: &BTreeSet<String>,
     servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,

@@ -137,7 +137,7 @@ impl DataDivergence {
     }
 
     /// The servers whose data is probably wrong. Without a majority these are the ones that are behind.
-    pub fn suspect_servers(&self) -> Vec<&str> {
+    pub(crate) fn suspect_servers(&self) -> Vec<&str> {
         let is_suspect = |group: &&AgreeingVoters| {
             self.trusted_or_majority_group()
                 .map_or(group.stale_revision.is_some(), |right| right != *group)
@@ -150,7 +150,7 @@ impl DataDivergence {
     }
 
     /// Whether a majority or the user's choice determines which data is correct.
-    pub fn correct_group_is_known(&self) -> bool {
+    pub(crate) fn correct_group_is_known(&self) -> bool {
         self.trusted_or_majority_group().is_some()
     }
 
@@ -161,13 +161,13 @@ impl DataDivergence {
 
     /// Whether the member list still has members of two groups with different data. `has` tests whether an ID is
     /// listed.
-    pub fn persists_in_member_list(&self, has: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn persists_in_member_list(&self, has: impl Fn(u64) -> bool) -> bool {
         let is_listed = |group: &&AgreeingVoters| group.servers_by_member_id.keys().any(|id| has(*id));
         self.groups.iter().filter(is_listed).count() > 1
     }
 
     /// Whether the member with this ID may be removed, because its data is not needed to outvote the others.
-    pub fn allows_removal(&self, id: u64) -> bool {
+    pub(crate) fn allows_removal(&self, id: u64) -> bool {
         match self.trusted_or_majority_group() {
             Some(right) => !right.servers_by_member_id.contains_key(&id),
             None => self
@@ -179,7 +179,7 @@ impl DataDivergence {
 
     /// Whether a new member may join on `server`: it has to replace a suspect, while a member with the correct data
     /// leads.
-    pub fn allows_join(&self, server: &str, leader: Option<u64>) -> bool {
+    pub(crate) fn allows_join(&self, server: &str, leader: Option<u64>) -> bool {
         let leads =
             |right: &AgreeingVoters| leader.is_some_and(|leader| right.servers_by_member_id.contains_key(&leader));
         self.trusted_or_majority_group().is_some_and(leads) && self.suspect_servers().contains(&server)

@@ -23,7 +23,7 @@ pub enum DataDamage {
 
 impl DataDamage {
     /// A stable identifier for this kind of damage.
-    pub fn code(&self) -> &'static str {
+    pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::CorruptFiles => "files",
             Self::OlderThanAcknowledged => "set-back",
@@ -95,7 +95,7 @@ pub fn detect_damage_by_member_list(
 
 /// Detects another server that runs as the member with this ID. `copies` has the servers that respond as another
 /// server's member, with the IDs that they report.
-pub fn detect_copy_running_elsewhere(
+pub(crate) fn detect_copy_running_elsewhere(
     server: &str,
     id: Option<u64>,
     copies: &BTreeMap<String, u64>,

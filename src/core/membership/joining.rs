@@ -34,7 +34,7 @@ pub enum JoinRefusal {
 }
 
 impl JoinRefusal {
-    pub fn remedy(&self) -> Remedy {
+    pub(crate) fn remedy(&self) -> Remedy {
         match self {
             Self::NoCaKeys => Remedy::RotateCas,
             Self::QuotaTooSmall { min_existing_quota, .. } => Remedy::RaiseQuota {

@@ -172,7 +172,7 @@ pub fn choose_bootstrap_server(
 
 /// The servers that can't be part of the cluster, each with the reason. If the cluster `is_new`, all servers have to be
 /// reachable.
-pub fn refusals_by_server(
+pub(crate) fn refusals_by_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
     is_new: bool,
@@ -192,7 +192,7 @@ pub fn refusals_by_server(
 
 /// Whether a cluster lost its permit before its bootstrap: all servers responded, and none runs k3s or has data or a
 /// permit.
-pub fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> bool {
+pub(crate) fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers.values().all(|observation| match observation {
         ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_some() => false,
         ObservedServer::Reachable(contents) => {
@@ -206,7 +206,7 @@ pub fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> b
 }
 
 /// Whether any server holds the cluster's data.
-pub fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
+pub(crate) fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers
         .values()
         .any(|observation| matches!(observation, ObservedServer::Reachable(contents) if matches!(contents.data, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
@@ -259,7 +259,7 @@ fn refusal_for_server(id: &str, contents: &ServerContents) -> Option<K3sRefusal>
 
 /// How k3s is to be started on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StartDecision {
+pub(crate) enum StartDecision {
     /// Start with the existing data, if the server's member is still in the member list.
     ResumeWithData,
     /// Move the server's data aside before the start, because its member was removed.
@@ -275,7 +275,7 @@ pub enum StartDecision {
 
 /// Decides how k3s is started on the server `name`. It bootstraps the cluster only if all servers responded and none
 /// has data.
-pub fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> StartDecision {
+pub(crate) fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> StartDecision {
     let own = match servers.get(name) {
         Some(ObservedServer::Reachable(own)) => own,
         Some(ObservedServer::Unreachable(why)) => {
@@ -349,7 +349,7 @@ pub enum OtherServerState {
 /// Whether starting this server completes a quorum, so that the run waits for it to get ready. If other servers have to
 /// be started too, only the last one waits. `servers` counts all servers of the cluster, and `others` has the reachable
 /// ones.
-pub fn start_completes_quorum(servers: usize, others: &[OtherServerState]) -> bool {
+pub(crate) fn start_completes_quorum(servers: usize, others: &[OtherServerState]) -> bool {
     others.iter().all(|one| *one == OtherServerState::Running) && others.len() + 1 >= quorum(servers)
 }
 

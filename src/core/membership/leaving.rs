@@ -41,7 +41,7 @@ pub enum ClusterPlan {
 
 /// This run's plans for the cluster's servers.
 #[derive(Clone, Copy, Debug)]
-pub struct PlannedMembership<'a> {
+pub(crate) struct PlannedMembership<'a> {
     /// Whether the plan says that the cluster stays; `false` where that is not known.
     pub cluster_stays: bool,
     /// The servers whose members this run removes permanently, as far as that was announced.
@@ -104,7 +104,7 @@ pub enum LeavingRefusal {
 impl LeavingRefusal {
     /// Whether the refusal may resolve by itself, so that a retry makes sense: a leader is elected within seconds, and
     /// other members of the same run may be starting.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::WouldLoseQuorum { .. }
@@ -162,7 +162,7 @@ impl fmt::Display for LeavingRefusal {
 ///
 /// This decision never destroys a cluster. Terraform reveals which members stay one at a time and in any order, and
 /// never tells the members that the cluster is destroyed.
-pub fn decide_leave(
+pub(crate) fn decide_leave(
     name: &str,
     delete_reason: DeleteReason,
     run: &PlannedMembership<'_>,

@@ -82,7 +82,7 @@ pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &Unava
 
 /// The counts of a cluster's voters, for a change that gives servers the addresses of empty machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VotersAfterRelocation {
+pub(crate) struct VotersAfterRelocation {
     pub total: usize,
     /// How many voters have their data at their planned addresses.
     pub with_data: usize,
@@ -90,13 +90,13 @@ pub struct VotersAfterRelocation {
 }
 
 impl VotersAfterRelocation {
-    pub fn keeps_quorum(self) -> bool {
+    pub(crate) fn keeps_quorum(self) -> bool {
         self.with_data >= quorum(self.total)
     }
 
     /// Whether the change would give up a quorum that the `old_machines` with data could still complete. If not, the
     /// new addresses are allowed, since a recovery or a restore needs them.
-    pub fn abandons_quorum_on_old_machines(self, old_machines: usize) -> bool {
+    pub(crate) fn abandons_quorum_on_old_machines(self, old_machines: usize) -> bool {
         !self.keeps_quorum()
             && old_machines > 0
             && self.with_data + self.unreachable + old_machines >= quorum(self.total)

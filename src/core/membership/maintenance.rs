@@ -31,7 +31,7 @@ pub struct VersionAndProgress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DefragmentStep {
+pub(crate) enum DefragmentStep {
     /// Defragment the member with this ID.
     Defragment(u64),
     /// The leader, which has this ID, is next: move the leadership to another member first.
@@ -107,7 +107,7 @@ fn has_defragment_snapshot_bug(version: (u64, u64, u64)) -> bool {
 /// Decides which member is defragmented next: one of the `desired` that is not `done`, in the order of their names,
 /// with the leader last. A member serves no requests during its defragmentation, so the others must be a quorum, as for
 /// a restart. `moved`: moving the leadership was already tried.
-pub fn next_defragment_step(
+pub(crate) fn next_defragment_step(
     members: &[SurveyedMember],
     leader: u64,
     desired: &BTreeSet<String>,

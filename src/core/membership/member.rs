@@ -205,7 +205,7 @@ pub struct DesiredMember {
     pub restoring_server: Option<String>,
 }
 
-pub fn next_step(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
+pub(crate) fn next_step(observed: &ObservedMember, memory: &RunMemory, desired: &DesiredMember) -> Step {
     let step = next_step_ignoring_nested_mount(observed, memory, desired);
     // A first start renames what is left in the data directory.
     let leads_to_rename = matches!(
@@ -370,7 +370,7 @@ fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, d
 
 /// Whether a stopped member with data may start while another call has the turn. Starting does not change the member
 /// list, and the other call may be waiting for this member's vote.
-pub fn may_start_without_turn(
+pub(crate) fn may_start_without_turn(
     observed: &ObservedMember,
     memory: &RunMemory,
     desired: &DesiredMember,

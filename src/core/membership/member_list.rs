@@ -26,7 +26,7 @@ pub struct MemberListEntry {
 
 impl MemberListEntry {
     /// Whether the member never started, and its server is no longer part of the cluster.
-    pub fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.server.is_some() && !self.server_is_in_state && !self.has_started
     }
 }
@@ -57,7 +57,7 @@ impl MemberList {
         self.entries.iter().find(|one| Some(one.id) == self.own_id)
     }
 
-    pub fn other_entries(&self) -> impl Iterator<Item = &MemberListEntry> {
+    pub(crate) fn other_entries(&self) -> impl Iterator<Item = &MemberListEntry> {
         self.entries.iter().filter(|one| Some(one.id) != self.own_id)
     }
 
@@ -66,20 +66,20 @@ impl MemberList {
     }
 
     /// An initial member that never started, and whose server is no longer part of the cluster.
-    pub fn abandoned_voter(&self) -> Option<&MemberListEntry> {
+    pub(crate) fn abandoned_voter(&self) -> Option<&MemberListEntry> {
         self.entries.iter().find(|one| one.is_voter && one.is_abandoned())
     }
 
     /// Another server's learner, which keeps the next learner from being added. An interrupted run must have left it,
     /// since only the holder of the lock changes members.
-    pub fn other_learner(&self) -> Option<&MemberListEntry> {
+    pub(crate) fn other_learner(&self) -> Option<&MemberListEntry> {
         self.other_entries()
             .find(|one| !one.is_voter && (one.server_is_in_state || one.is_abandoned()))
     }
 
     /// The member that a run removes because it never voted: an abandoned initial member, or else another server's
     /// learner.
-    pub fn leftover_member_to_remove(&self) -> Option<&MemberListEntry> {
+    pub(crate) fn leftover_member_to_remove(&self) -> Option<&MemberListEntry> {
         self.abandoned_voter().or_else(|| self.other_learner())
     }
 
@@ -92,13 +92,13 @@ impl MemberList {
     }
 
     /// The servers whose members are listed and not healthy.
-    pub fn unhealthy_servers(&self) -> Vec<String> {
+    pub(crate) fn unhealthy_servers(&self) -> Vec<String> {
         let unhealthy = self.entries.iter().filter(|one| !one.is_healthy);
         unhealthy.filter_map(|one| one.server.clone()).collect()
     }
 
     /// The oldest and the newest minor version among the other members that respond.
-    pub fn minor_version_range(&self) -> Option<(u64, u64)> {
+    pub(crate) fn minor_version_range(&self) -> Option<(u64, u64)> {
         let minors = || {
             self.other_entries()
                 .filter(|one| one.is_healthy)
@@ -110,7 +110,11 @@ impl MemberList {
     /// Summarizes the list for the next step of the member that is being changed. `data` is the member ID in its data,
     /// if that was read: a restored backup can bring back the data of a removed member, while the list has the member
     /// that replaced it.
-    pub fn to_cluster_with_leader(&self, listed_peer_urls: ListedPeerUrls, data: Option<u64>) -> ClusterWithLeader {
+    pub(crate) fn to_cluster_with_leader(
+        &self,
+        listed_peer_urls: ListedPeerUrls,
+        data: Option<u64>,
+    ) -> ClusterWithLeader {
         let others = || self.other_entries().filter(|one| one.is_voter);
         let removed = data.is_some_and(|id| !self.contains_id(id));
         ClusterWithLeader {

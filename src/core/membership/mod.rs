@@ -102,7 +102,7 @@ impl ObservedVoters {
 
 /// Whether one voter may stop serving for a while, as in a restart: the other healthy voters must be a quorum. With one
 /// or two voters, every pause interrupts the quorum, so all must be healthy before it.
-pub fn voter_may_pause(voters: usize, others_healthy: usize) -> bool {
+pub(crate) fn voter_may_pause(voters: usize, others_healthy: usize) -> bool {
     others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
 }
 

@@ -57,7 +57,7 @@ pub struct RecoveryRequest {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecoveryDecision {
+pub(crate) enum RecoveryDecision {
     /// Permanently stop the members on these servers, then turn the survivor's data into a new cluster of one member.
     Proceed(BTreeSet<String>),
     /// The recovery is refused, with the reasons for each server.
@@ -232,7 +232,10 @@ pub(super) fn check_member_may_be_stopped<'a>(
 
 /// Decides whether the requested recovery may proceed. `servers` has the servers of the state, and the voters that the
 /// state lacks.
-pub fn decide_recovery(desired: &RecoveryRequest, servers: &BTreeMap<String, ObservedServer>) -> RecoveryDecision {
+pub(crate) fn decide_recovery(
+    desired: &RecoveryRequest,
+    servers: &BTreeMap<String, ObservedServer>,
+) -> RecoveryDecision {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut member_states, mut reports) = (BTreeMap::new(), BTreeMap::new());

@@ -29,7 +29,7 @@ pub fn report_failed_paths(paths: &[NewPathTest]) -> PreflightReport {
 /// The servers whose members have to listen at their new addresses in an earlier apply. One such member is no problem:
 /// it restarts, and reaches all others. Of two, the first to restart would not reach the second, and no restart follows
 /// one that can't be verified.
-pub fn servers_that_must_listen_first(paths: &[NewPathTest]) -> BTreeSet<String> {
+pub(crate) fn servers_that_must_listen_first(paths: &[NewPathTest]) -> BTreeSet<String> {
     let late = paths.iter().filter(|path| path.listens_only_after_restart);
     let late: BTreeSet<String> = late.map(|path| path.pair.to.clone()).collect();
     if late.len() > 1 { late } else { BTreeSet::new() }

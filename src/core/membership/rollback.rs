@@ -145,7 +145,7 @@ impl ReachableServer<'_> {
 /// # Errors
 ///
 /// The reasons for refusing the rollback, for each server.
-pub fn decide_rollback(
+pub(crate) fn decide_rollback(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
 ) -> Result<RollbackSteps, RefusalsByServer> {

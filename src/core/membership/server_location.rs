@@ -49,9 +49,10 @@ pub enum LocationError {
     OtherMemberResponds(IpAddr, String),
 }
 
+#[cfg(test)]
 impl LocationError {
     /// A stable identifier for this kind of error.
-    pub fn code(&self) -> &'static str {
+    pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::HoldsOtherMember(_) => "other-member",
             Self::CopyOfOtherServer(_) => "copy-of-another",
@@ -95,7 +96,7 @@ impl fmt::Display for LocationError {
 
 /// The servers whose addresses lead to the wrong machine, each with its errors. Servers that did not respond are not
 /// checked.
-pub fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) -> BTreeMap<String, Vec<LocationError>> {
+pub(crate) fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) -> BTreeMap<String, Vec<LocationError>> {
     let judged = servers.iter().map(|(name, server)| {
         let wrong = server
             .machine
@@ -168,7 +169,7 @@ fn errors_for_server(
 }
 
 /// The name of the configured server that is on this machine, by its system ID; `None` if there is none.
-pub fn server_on_same_machine<'s>(
+pub(crate) fn server_on_same_machine<'s>(
     machine: &MachineIdentity,
     servers: &'s BTreeMap<String, LocatedServer>,
 ) -> Option<&'s str> {

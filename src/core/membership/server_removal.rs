@@ -5,7 +5,7 @@ use std::fmt;
 
 /// A server that is to be removed from the cluster's `servers`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerToRemove {
+pub(crate) struct ServerToRemove {
     /// What is on the server; `None` if it is unreachable.
     pub contents: Option<ServerContents>,
     /// Whether the server's member is in the member list.
@@ -14,7 +14,7 @@ pub struct ServerToRemove {
 
 /// What a reachable server that is to be removed still has of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerContents {
+pub(crate) struct ServerContents {
     pub member_is_running: bool,
     /// The directory that holds the member's data, if the server has any.
     pub member_data_dir: Option<String>,
@@ -24,7 +24,7 @@ pub struct ServerContents {
 
 /// Whether a member is in a member list that a quorum confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberListing {
+pub(crate) enum MemberListing {
     /// The member list has the member, with this ID.
     ListedWithId(u64),
     /// The member list does not have the member.
@@ -34,7 +34,7 @@ pub enum MemberListing {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ServerRemovalDecision {
+pub(crate) enum ServerRemovalDecision {
     /// Stop the leftover member and move its data aside, since it is no longer in the member list. This needs the
     /// cluster's lock and another query of the list, because another run may add the member again.
     StopAndMoveDataAside,
@@ -84,7 +84,7 @@ impl fmt::Display for ServerRemovalRefusal {
 }
 
 /// Decides what happens to a server that is removed from `servers` of a bootstrapped cluster.
-pub fn decide_server_removal(leaving: &ServerToRemove) -> ServerRemovalDecision {
+pub(crate) fn decide_server_removal(leaving: &ServerToRemove) -> ServerRemovalDecision {
     let there = leaving.contents.as_ref();
     if let MemberListing::ListedWithId(id) = leaving.list_status {
         return ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberStillListed(id));

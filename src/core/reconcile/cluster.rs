@@ -15,12 +15,12 @@ use async_trait::async_trait;
 use super::cleanup::{CleanupBackend, CleanupOutcome, ServerFailure};
 use super::ports::EtcdAdmin;
 use super::session::Session;
-use crate::core::membership::bootstrap::{self, ServerContents};
-use crate::core::membership::k3s::{self, addresses::OldMemberRemovalError};
-use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport};
-use crate::core::membership::rerouting::NewPathTest;
-use crate::core::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
-use crate::core::membership::server_removal::{self, ServerRemovalDecision};
+use crate::membership::bootstrap::{self, ServerContents};
+use crate::membership::k3s::{self, addresses::OldMemberRemovalError};
+use crate::membership::preflight::{PreflightMeasurements, PreflightReport};
+use crate::membership::rerouting::NewPathTest;
+use crate::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
+use crate::membership::server_removal::{self, ServerRemovalDecision};
 
 /// Performs the steps of creating or updating a cluster, on all servers at once. Its [`EtcdAdmin`] queries the cluster
 /// as it was before the change, and may need a certificate from [`Backend::observe`].

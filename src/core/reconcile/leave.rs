@@ -10,10 +10,10 @@ use super::limits::{CallLimits, Interrupted};
 use super::ports::{DataComparison, Fleet, RemoveMember, UnusedServers, compare_data_once, survey_under_lock};
 use super::session::{RemovalGuard, Session};
 use super::turn::{Turn, TurnTimeout};
-use crate::core::membership::leaving::{
+use crate::membership::leaving::{
     ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal, PlannedMembership, decide_leave,
 };
-use crate::core::membership::member_list::MemberList;
+use crate::membership::member_list::MemberList;
 
 /// How long a member's delete waits for the deletes of the cluster's other members in the same run, before it removes
 /// the member individually. Terraform requests the deletes at the same time, unless its parallelism is 1. Deletes that

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How long to wait for unhealthy members to recover, if a step needs them.
-pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for unhealthy members before stale connections are closed, and between two such attempts. For
 /// comparison, a leader is elected within two seconds.
@@ -31,7 +31,7 @@ impl CallLimits {
     /// # Errors
     ///
     /// [`Interrupted`], as soon as Terraform asks the provider to stop.
-    pub async fn pause(&self, time: Duration) -> Result<(), Interrupted> {
+    pub(crate) async fn pause(&self, time: Duration) -> Result<(), Interrupted> {
         tokio::select! {
             biased;
             () = self.stop_token.cancelled() => Err(Interrupted),
@@ -39,7 +39,7 @@ impl CallLimits {
         }
     }
 
-    pub fn is_interrupted(&self) -> bool {
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.stop_token.is_cancelled()
     }
 
@@ -50,15 +50,15 @@ impl CallLimits {
 
 /// Measures the time since a wait for members began, or since stale connections were last closed.
 #[derive(Clone, Copy)]
-pub struct StaleConnectionTimer(Instant);
+pub(crate) struct StaleConnectionTimer(Instant);
 
 impl StaleConnectionTimer {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Runs `close_stale` and restarts the timer, if [`CLOSE_STALE_INTERVAL`] has passed.
-    pub async fn run_if_due(&mut self, close_stale: impl Future<Output = ()>) {
+    pub(crate) async fn run_if_due(&mut self, close_stale: impl Future<Output = ()>) {
         if self.0.elapsed() >= CLOSE_STALE_INTERVAL {
             close_stale.await;
             *self = Self::start();

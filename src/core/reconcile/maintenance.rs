@@ -11,8 +11,8 @@ use super::limits::{CallLimits, Interrupted};
 use super::ports::{EtcdAdmin, survey_under_lock};
 use super::session::Session;
 use super::turn::{Turn, TurnTimeout};
-use crate::core::membership::maintenance::MaintenanceRefusal;
-use crate::core::membership::member::MemberRefusal;
+use crate::membership::maintenance::MaintenanceRefusal;
+use crate::membership::member::MemberRefusal;
 
 /// The extra time after the deadline in which the wait for the lock can still fail with an error that names the lock's
 /// holder.
@@ -108,8 +108,8 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::core::membership::member_list::MemberList;
-    use crate::core::reconcile::turn::ClusterLock;
+    use crate::membership::member_list::MemberList;
+    use crate::reconcile::turn::ClusterLock;
 
     /// A fake cluster whose members never respond.
     struct UnresponsiveCluster;

@@ -1,4 +1,4 @@
-//! Reconciles one member: observe, let [`crate::core::membership::member`] decide, perform one step, and observe again.
+//! Reconciles one member: observe, let [`crate::membership::member`] decide, perform one step, and observe again.
 //! [`etcd`] and [`k3s`] share this loop, and add their own operations.
 
 mod backend;
@@ -21,8 +21,8 @@ use super::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
 use super::ports::survey_under_lock;
 use super::session::{JoinGuard, RestartGuard, Session};
 use super::turn::{Turn, TurnTimeout};
-use crate::core::membership::damage::DataDamage;
-use crate::core::membership::member::{
+use crate::membership::damage::DataDamage;
+use crate::membership::member::{
     DataDirState, DesiredMember, MemberRefusal, MemberServiceState, ObservedCluster, RunMemory, StartMode, Step,
 };
 
@@ -120,7 +120,7 @@ trait MemberKind<B: Backend>: Send {
     /// Returns whether an operation counts as a restart or as a join for the other members, or `None` if it is neither.
     fn disruptive_effect(operation: &Self::Operation) -> Option<DisruptiveEffect>;
 
-    /// Gathers the observations that are still missing, and returns the next step as [`crate::core::membership`]
+    /// Gathers the observations that are still missing, and returns the next step as [`crate::membership`]
     /// decides it.
     async fn decide(
         &mut self,

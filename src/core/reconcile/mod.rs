@@ -1,5 +1,5 @@
 //! The loops that change a cluster and its members: observe, decide, perform, one step at a time.
-//! [`crate::core::membership`] decides. A backend performs: etcd under systemd, k3s, or the simulated servers of the
+//! [`crate::membership`] decides. A backend performs: etcd under systemd, k3s, or the simulated servers of the
 //! tests. The simulation drives the production loops.
 
 pub mod cleanup;

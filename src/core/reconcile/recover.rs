@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 
 use super::cleanup::ServerFailure;
-use crate::core::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
+use crate::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps of a recovery from quorum loss, and makes no decisions. An error says why a step failed on the
 /// survivor.

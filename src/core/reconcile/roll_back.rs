@@ -1,5 +1,5 @@
 //! Rollback: abandons a cluster, and starts a new one from a snapshot. Every step is safe to repeat.
-//! [`crate::core::membership::rollback`] has the protocol.
+//! [`crate::membership::rollback`] has the protocol.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::cleanup::ServerFailure;
 use super::recover::RecoveryError;
-use crate::core::membership::rollback::{
+use crate::membership::rollback::{
     self, FirstMemberStatus, ObservedServers, RollbackRecord, RollbackRequest, RollbackSteps,
 };
 

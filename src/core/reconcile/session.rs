@@ -51,14 +51,14 @@ impl Session {
     }
 
     /// Waits in the queue of this process's calls. The holder of the returned guard may change the cluster's members.
-    pub async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.turn_queue).lock_owned().await
     }
 
     /// Returns the guard that allows changes of the cluster's members, or `None` if another call in this process holds
     /// it.
     #[cfg(test)]
-    pub fn try_take_turn(&self) -> Option<OwnedMutexGuard<()>> {
+    pub(crate) fn try_take_turn(&self) -> Option<OwnedMutexGuard<()>> {
         Arc::clone(&self.turn_queue).try_lock_owned().ok()
     }
 }

@@ -33,7 +33,7 @@ impl<L: ClusterLock> Turn<L> {
     /// # Errors
     ///
     /// [`TurnTimeout`], if the deadline passes first.
-    pub async fn take(session: &Session, deadline: Instant) -> Result<Self, TurnTimeout> {
+    pub(crate) async fn take(session: &Session, deadline: Instant) -> Result<Self, TurnTimeout> {
         let place = timeout_at(deadline, session.wait_for_turn())
             .await
             .map_err(|_| TurnTimeout)?;
@@ -44,7 +44,7 @@ impl<L: ClusterLock> Turn<L> {
     }
 
     /// Whether the turn has the cluster's lock.
-    pub fn holds_cluster_lock(&self) -> bool {
+    pub(crate) fn holds_cluster_lock(&self) -> bool {
         self.cluster_lock.as_ref().is_some_and(|lock| !lock.is_lost())
     }
 
@@ -55,7 +55,7 @@ impl<L: ClusterLock> Turn<L> {
     /// # Errors
     ///
     /// The error of `take`.
-    pub async fn ensure_cluster_lock<E>(&mut self, take: impl Future<Output = Result<L, E>>) -> Result<bool, E> {
+    pub(crate) async fn ensure_cluster_lock<E>(&mut self, take: impl Future<Output = Result<L, E>>) -> Result<bool, E> {
         if self.holds_cluster_lock() {
             return Ok(false);
         }
@@ -64,7 +64,7 @@ impl<L: ClusterLock> Turn<L> {
     }
 
     /// Releases the cluster's lock, but keeps the turn among the calls of this process.
-    pub async fn release_cluster_lock(&mut self) {
+    pub(crate) async fn release_cluster_lock(&mut self) {
         if let Some(lock) = self.cluster_lock.take() {
             lock.release().await;
         }

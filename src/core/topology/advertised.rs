@@ -69,7 +69,7 @@ impl AdvertisedUrlKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, ServerName};
+    use crate::topology::{ClusterName, Domain, NetworkName, Scheme, ServerName};
 
     fn topology(networks: [&str; 2]) -> Topology {
         let server = |name: &str, network: &str, last: u8| Server {

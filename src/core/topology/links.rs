@@ -18,7 +18,7 @@ use super::server::{LINK_PORT, Server, peer_address};
 const K3S_FORWARDED_PORTS: [(u16, u16); 3] = [(2380, 0), (2379, 15_000), (6443, 20_000)];
 /// The values of `peer_port` that an `outbound_only` k3s server may have. With these, the local ends of links collide
 /// neither with each other, nor with k3s' ports, nor with Linux' ephemeral ports.
-pub const K3S_OUTBOUND_PEER_PORT_RANGE: RangeInclusive<u16> = 2384..=4999;
+pub(crate) const K3S_OUTBOUND_PEER_PORT_RANGE: RangeInclusive<u16> = 2384..=4999;
 /// The port at which the relays of a k3s cluster accept SSH links. k3s itself listens at [`LINK_PORT`].
 pub const K3S_LINK_PORT: u16 = 2383;
 
@@ -77,7 +77,7 @@ impl LinkTraffic<'_> {
 
     /// Whether connections of `viewer` to `peer` go through a link.
     #[must_use]
-    pub fn goes_through_link(self, viewer: &Server, peer: &Server) -> bool {
+    pub(crate) fn goes_through_link(self, viewer: &Server, peer: &Server) -> bool {
         peer.is_reached_by_link_from(&viewer.network)
             || matches!(self, Self::K3s(_)) && viewer.is_reached_by_link_from(&peer.network)
     }
@@ -85,7 +85,7 @@ impl LinkTraffic<'_> {
     /// The port forwards that lead to a server: each local end of a link, with its destination on that server. The
     /// first one is for the peer port.
     #[must_use]
-    pub fn forwards_to_server(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
+    pub(crate) fn forwards_to_server(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
         let port = server.peer_port;
         let Self::K3s(members) = self else {
             return vec![(
@@ -206,7 +206,7 @@ pub fn link_local_end(port: u16) -> SocketAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, TopologyError};
+    use crate::topology::{ClusterName, Domain, NetworkName, Scheme, TopologyError};
 
     fn server(name: &str, network: &str, port: u16, outbound_only: bool) -> Server {
         let number = name.as_bytes()[1] - b'0';

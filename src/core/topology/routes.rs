@@ -49,7 +49,7 @@ pub fn changed_routes(before: &Topology, after: &Topology) -> Vec<ChangedRoute> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, ServerName};
+    use crate::topology::{ClusterName, Domain, NetworkName, Scheme, ServerName};
 
     fn edited_topology(networks: [&str; 3], edit: impl Fn(&mut [Server])) -> Topology {
         let server = |(number, network): (u8, &str)| Server {

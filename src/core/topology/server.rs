@@ -49,7 +49,7 @@ impl Server {
 
     /// Whether `outbound_only` servers can open SSH links to this server.
     #[must_use]
-    pub fn is_relay(&self) -> bool {
+    pub(crate) fn is_relay(&self) -> bool {
         !self.outbound_only && self.public_address.is_some()
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::config::field::Field;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, has_another_instance_id};
 use crate::config::refusals::SharedRefusal;
@@ -13,7 +14,6 @@ use crate::core::topology::links::{LinkTraffic, RelayPermissions, links_by_serve
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 /// Links that stay open for leaving servers: for each relay, the servers whose links it accepts, with their

@@ -11,18 +11,16 @@ use tokio::time::Instant;
 /// Why the member list does not show a change.
 pub type UnconfirmedListChange = UnconfirmedChange<ApiError>;
 
-impl UnconfirmedListChange {
-    /// The message that explains why a member that was to be removed is still listed, and what to do.
-    pub fn removal_error_message(&self) -> String {
-        let observed = match self {
-            Self::Interrupted => return Interrupted.to_string(),
-            Self::TimedOut(Some(error)) => format!("The cluster did not remove the member: {error}."),
-            Self::TimedOut(None) => "The member is still in the member list.".to_owned(),
-        };
-        format!(
-            "{observed} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
-        )
-    }
+/// The message that explains why a member that was to be removed is still listed, and what to do.
+pub fn removal_error_message(unconfirmed: &UnconfirmedListChange) -> String {
+    let observed = match unconfirmed {
+        UnconfirmedChange::Interrupted => return Interrupted.to_string(),
+        UnconfirmedChange::TimedOut(Some(error)) => format!("The cluster did not remove the member: {error}."),
+        UnconfirmedChange::TimedOut(None) => "The member is still in the member list.".to_owned(),
+    };
+    format!(
+        "{observed} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
+    )
 }
 
 /// Whether the member lists of a majority of these voters satisfy `done`. One voter is not enough, since a compromised

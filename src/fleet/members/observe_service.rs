@@ -143,7 +143,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, test_shells};
+    use crate::host::{REPORT_FUNCTIONS, test_shells};
 
     const STARTING_LOG_LINE: &str = "Starting u.service - etcd...";
     const PANIC_LOG_LINE: &str = "panic: failed to recover v3 backend from snapshot";
@@ -156,7 +156,7 @@ mod tests {
             r#"service_values() {{ printf '%s\n' MainPID=0 "ActiveState=$given" NRestarts=4; }}
             file_setting() {{ sed -n "s/^$1=//p" "$2"; }}
             service_log() {{ echo "$log"; }}
-            {ANSWERS}{}{}"#,
+            {REPORT_FUNCTIONS}{}{}"#,
             include_str!("cause.sh"),
             include_str!("sight.sh")
         );

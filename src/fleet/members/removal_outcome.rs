@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::etcd_client::EtcdClient;
 use super::leader_transfer::transfer_leadership;
-use super::list_changes::UnconfirmedListChange;
+use super::list_changes::{self, UnconfirmedListChange};
 use super::survey::Survey;
 use super::turn::TurnError;
 use crate::config::distribution::Distribution;
@@ -200,7 +200,7 @@ pub fn error_message(obstacle: &RemoveMemberError<RemovalStepError>) -> String {
             format!("This step changed nothing: {}.", unmounted_disk::advice(point))
         }
         RemoveMemberError::StepFailed(RemovalStepError::RemovalNotConfirmed(unlisted)) => {
-            unlisted.removal_error_message()
+            list_changes::removal_error_message(unlisted)
         }
         RemoveMemberError::StepFailed(RemovalStepError::OwnerLookupFailed(error)) => {
             format!(

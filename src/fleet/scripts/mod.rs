@@ -47,7 +47,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, Script};
+    use crate::host::{DISK_SYNC_FUNCTIONS, REPORT_FUNCTIONS, Script};
 
     /// A process of the member's user waits until root has reached the first file. Then it swaps the directory for a
     /// symbolic link to `/var/lib/other`.
@@ -75,7 +75,7 @@ mod tests {
             return;
         }
         let script = format!(
-            "{ANSWERS}{DISK_SYNC_FUNCTIONS}{}{SYMLINK_RACE_SCRIPT}",
+            "{REPORT_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{}{SYMLINK_RACE_SCRIPT}",
             Script::new("").include(REMOVE_MEMBER_FUNCTIONS).render_body()
         );
         for (step, left) in [

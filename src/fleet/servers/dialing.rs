@@ -144,7 +144,7 @@ mod tests {
         let text = format!(
             "targets='{}' seconds=2 tries=3\n{}{}",
             words.join(" "),
-            crate::host::ANSWERS,
+            crate::host::REPORT_FUNCTIONS,
             include_str!("dial.sh")
         );
         let ran = Command::new(shell[0])

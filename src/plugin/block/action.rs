@@ -4,9 +4,9 @@ use async_trait::async_trait;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{Context, Deferral};
-use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::schema::Schema;
-use crate::plugin::value::Value;
+use crate::diagnostics::Diagnostics;
+use crate::schema::Schema;
+use crate::value::Value;
 
 /// Sends a running action's progress to the user.
 #[derive(Clone, Debug)]

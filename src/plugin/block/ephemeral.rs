@@ -5,9 +5,9 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 
 use super::{Context, Deferral};
-use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::schema::Schema;
-use crate::plugin::value::Value;
+use crate::diagnostics::Diagnostics;
+use crate::schema::Schema;
+use crate::value::Value;
 
 /// The result of opening an ephemeral resource.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use serde_json::Value as Json;
 
 use super::number::from_text;
 use super::{CodecError, ErrorPath, describe_expected_kind, type_from_json};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Type;
-use crate::plugin::value::{Number, Value};
+use crate::path::Path;
+use crate::schema::Type;
+use crate::value::{Number, Value};
 
 /// How to treat attributes that the type doesn't have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

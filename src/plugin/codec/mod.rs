@@ -81,7 +81,7 @@ pub fn decode(message: &DynamicValue, r#type: &Type) -> Result<Value, CodecError
 ///
 /// # Errors
 /// As [`decode`].
-pub fn decode_optional(message: Option<&DynamicValue>, r#type: &Type) -> Result<Value, CodecError> {
+pub(crate) fn decode_optional(message: Option<&DynamicValue>, r#type: &Type) -> Result<Value, CodecError> {
     message.map_or(Ok(Value::Null), |message| decode(message, r#type))
 }
 
@@ -90,7 +90,7 @@ pub fn decode_optional(message: Option<&DynamicValue>, r#type: &Type) -> Result<
 ///
 /// # Errors
 /// If an attribute is there but of another type.
-pub fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
+pub(crate) fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
     from_json(json, r#type, json::ExtraAttributes::Drop)
 }
 

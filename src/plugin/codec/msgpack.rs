@@ -6,9 +6,9 @@ use rmpv::ValueRef;
 
 use super::number::{as_integer, from_double, from_text, shortest_text_is_exact};
 use super::{CodecError, ErrorPath, describe_expected_kind, describe_value_kind, type_from_json, type_to_json};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Type;
-use crate::plugin::value::{Number, Value};
+use crate::path::Path;
+use crate::schema::Type;
+use crate::value::{Number, Value};
 
 /// go-cty's "unknown, and nothing more is known of it": extension type 0 of one zero byte.
 const UNKNOWN_VALUE_BYTES: [u8; 3] = [0xd4, 0, 0];

@@ -1,7 +1,7 @@
 //! Numbers. go-cty's are decimal fractions of 512 bits; on the wire they are integers, doubles where those are
 //! exact, and decimal text otherwise.
 
-use crate::plugin::value::Number;
+use crate::value::Number;
 
 /// Parses decimal text into the smallest kind of [`Number`] that holds it exactly.
 pub(super) fn from_text(text: &str) -> Option<Number> {

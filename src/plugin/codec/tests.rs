@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::plugin::value::Number;
+use crate::value::Number;
 
 fn object_type(attributes: &[(&str, Type)]) -> Type {
     Type::Object(

@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use super::{CodecError, ErrorPath};
-use crate::plugin::schema::{Attribute, AttributeKind, Type};
+use crate::schema::{Attribute, AttributeKind, Type};
 
 /// The object type of a block with these attributes.
 #[must_use]

@@ -7,13 +7,13 @@ use tokio::sync::mpsc;
 
 use super::streaming::EventStream;
 use super::{Service, encode_deferral};
-use crate::plugin::block::{ProgressReporter, Provider};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6::invoke_action::event::{self, Completed};
-use crate::plugin::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
-use crate::plugin::schema::run_validators;
-use crate::plugin::{text, wire};
+use crate::block::{ProgressReporter, Provider};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::invoke_action::event::{self, Completed};
+use crate::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
+use crate::schema::run_validators;
+use crate::{text, wire};
 
 impl Service {
     pub(super) async fn validate_action(

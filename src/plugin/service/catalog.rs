@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::plugin::block::{Action, DataSource, EphemeralResource, Function, ListResource, Provider, Resource};
-use crate::plugin::codec::{attributes_type, decode_optional};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::schema::{Attribute, AttributeKind, Presence, Schema, Type};
-use crate::plugin::value::Value;
+use crate::block::{Action, DataSource, EphemeralResource, Function, ListResource, Provider, Resource};
+use crate::codec::{attributes_type, decode_optional};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::proto::tfplugin6 as pb;
+use crate::schema::{Attribute, AttributeKind, Presence, Schema, Type};
+use crate::value::Value;
 
 use super::schema_mismatch_error;
 

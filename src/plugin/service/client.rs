@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::catalog::ResourceEntry;
-use crate::plugin::path::Path;
-use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::remembered;
-use crate::plugin::value::Value;
+use crate::path::Path;
+use crate::proto::tfplugin6 as pb;
+use crate::remembered;
+use crate::value::Value;
 
 /// What this process knows about the calling Terraform: whether it supports write-only attributes, and the remembered
 /// values of its states.

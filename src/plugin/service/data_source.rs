@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::plugin::block::Provider;
-use crate::plugin::codec::encode;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6::{read_data_source, validate_data_resource_config};
-use crate::plugin::schema::run_validators;
-use crate::plugin::value::Value;
-use crate::plugin::{text, wire};
+use crate::block::Provider;
+use crate::codec::encode;
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::{read_data_source, validate_data_resource_config};
+use crate::schema::run_validators;
+use crate::value::Value;
+use crate::{text, wire};
 
 impl Service {
     pub(super) async fn validate_data_source(

@@ -6,16 +6,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::FutureExt as _;
 
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::plugin::block::Provider;
-use crate::plugin::codec::encode;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::proto::tfplugin6::{
+use crate::block::Provider;
+use crate::codec::encode;
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6 as pb;
+use crate::proto::tfplugin6::{
     close_ephemeral_resource, open_ephemeral_resource, renew_ephemeral_resource, validate_ephemeral_resource_config,
 };
-use crate::plugin::schema::run_validators;
-use crate::plugin::{text, wire};
+use crate::schema::run_validators;
+use crate::{text, wire};
 
 fn encode_timestamp(time: SystemTime) -> pb::Instant {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -8,13 +8,13 @@ use tokio::sync::mpsc;
 use super::Service;
 use super::catalog::ResourceEntry;
 use super::streaming::{self, EventStream};
-use crate::plugin::block::{ListRequest, ListResult, ListResultSender, Provider};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6::{list_resource, validate_list_resource_config};
-use crate::plugin::schema::run_validators;
-use crate::plugin::value::Value;
-use crate::plugin::{text, verbatim, wire};
+use crate::block::{ListRequest, ListResult, ListResultSender, Provider};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::{list_resource, validate_list_resource_config};
+use crate::schema::run_validators;
+use crate::value::Value;
+use crate::{text, verbatim, wire};
 
 impl Service {
     pub(super) async fn validate_list(

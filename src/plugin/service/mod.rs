@@ -56,7 +56,7 @@ impl Service {
 
     /// The token that tells every running request to end at its next safe point.
     #[must_use]
-    pub fn stop_token(&self) -> CancellationToken {
+    pub(crate) fn stop_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 

@@ -4,17 +4,17 @@ use futures::FutureExt as _;
 
 use super::catalog::EntriesByName;
 use super::{Service, schema_mismatch_error};
-use crate::plugin::codec::{decode, decode_optional, encode};
-use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::proto::tfplugin6::{
+use crate::codec::{decode, decode_optional, encode};
+use crate::diagnostics::Diagnostics;
+use crate::plan;
+use crate::proto::tfplugin6 as pb;
+use crate::proto::tfplugin6::{
     call_function, configure_provider, get_functions, get_metadata, get_provider_schema, get_resource_identity_schemas,
     validate_provider_config,
 };
-use crate::plugin::schema::run_validators;
-use crate::plugin::value::Value;
-use crate::plugin::wire;
+use crate::schema::run_validators;
+use crate::value::Value;
+use crate::wire;
 
 /// The name of the provider block in messages.
 const PROVIDER_BLOCK_NAME: &str = "provider";

@@ -6,20 +6,20 @@ use futures::FutureExt as _;
 
 use super::catalog::ResourceEntry;
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::plugin::block::{ApplyRequest, ApplyResponse, ImportRequest, PlanRequest, Provider, ReadRequest};
-use crate::plugin::codec::{decode_optional, decode_state, encode};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
-use crate::plugin::path::Path;
-use crate::plugin::plan;
-use crate::plugin::proto::tfplugin6 as pb;
-use crate::plugin::proto::tfplugin6::{
+use crate::block::{ApplyRequest, ApplyResponse, ImportRequest, PlanRequest, Provider, ReadRequest};
+use crate::codec::{decode_optional, decode_state, encode};
+use crate::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
+use crate::path::Path;
+use crate::plan;
+use crate::proto::tfplugin6 as pb;
+use crate::proto::tfplugin6::{
     apply_resource_change, generate_resource_config, import_resource_state, plan_resource_change, read_resource,
     upgrade_resource_identity, upgrade_resource_state, validate_resource_config,
 };
-use crate::plugin::schema::Presence;
-use crate::plugin::schema::run_validators;
-use crate::plugin::value::{Value, to_value};
-use crate::plugin::{remembered, text, verbatim, wire};
+use crate::schema::Presence;
+use crate::schema::run_validators;
+use crate::value::{Value, to_value};
+use crate::{remembered, text, verbatim, wire};
 
 impl ResourceEntry {
     fn decode(&self, what: &str, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {

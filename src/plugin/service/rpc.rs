@@ -4,10 +4,10 @@ use tonic::{Request, Response, Status};
 
 use super::Service;
 use super::streaming::EventStream;
-use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::proto::tfplugin6::provider_server::Provider;
-use crate::plugin::proto::tfplugin6::{self as pb, *};
-use crate::plugin::wire;
+use crate::diagnostics::Diagnostics;
+use crate::proto::tfplugin6::provider_server::Provider;
+use crate::proto::tfplugin6::{self as pb, *};
+use crate::wire;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 

@@ -7,7 +7,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use crate::plugin::diagnostics::Diagnostics;
+use crate::diagnostics::Diagnostics;
 
 pub(super) type EventStream<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
 

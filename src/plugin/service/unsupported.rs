@@ -1,8 +1,8 @@
 //! The errors for features that the provider's blocks don't support.
 
 use super::Service;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::proto::tfplugin6::move_resource_state;
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::proto::tfplugin6::move_resource_state;
 
 impl Service {
     pub(super) fn refuse_move(&self, request: &move_resource_state::Request) -> Diagnostics {

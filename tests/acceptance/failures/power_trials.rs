@@ -29,7 +29,7 @@ const CA_ROTATION_APPLIES: u32 = 3;
 enum Change {
     Bootstrap,
     Join,
-    ChangeOption,
+    SetOption,
     Upgrade,
     RotateCas,
     AddLinks,
@@ -38,7 +38,7 @@ enum Change {
 const CHANGES: [Change; 6] = [
     Change::Bootstrap,
     Change::Join,
-    Change::ChangeOption,
+    Change::SetOption,
     Change::Upgrade,
     Change::RotateCas,
     Change::AddLinks,
@@ -59,7 +59,7 @@ impl Change {
         match self {
             Self::Bootstrap => &[],
             Self::Join | Self::AddLinks => &INITIAL_HOSTS,
-            Self::ChangeOption | Self::Upgrade | Self::RotateCas => &ALL_HOSTS,
+            Self::SetOption | Self::Upgrade | Self::RotateCas => &ALL_HOSTS,
         }
     }
 
@@ -78,7 +78,7 @@ struct PowerCutTrial<'a> {
 impl PowerCutTrial<'_> {
     fn configuration(&self, change: Change) -> Result<String> {
         let mut all = Configuration::new(self.lab, change.hosts(), change.version())?;
-        if change >= Change::ChangeOption {
+        if change >= Change::SetOption {
             all = all.with_member("config", r#"{ "snapshot-count" = "20000" }"#);
         }
         if change >= Change::Upgrade {

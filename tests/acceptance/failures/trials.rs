@@ -35,7 +35,7 @@ const MAX_WRITE_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     /// Another option, for which every member is restarted.
-    ChangeOption,
+    SetOption,
     /// The cluster grows from three members to five.
     Grow,
     /// A member whose data is lost.
@@ -55,11 +55,11 @@ enum Change {
     /// Certificates that expire soon are renewed.
     RenewCertificates,
     /// The ports change on every server that does not depend on a router's port forwarding.
-    ChangePorts,
+    SetPorts,
 }
 
 const CHANGES: [Change; 11] = [
-    Change::ChangeOption,
+    Change::SetOption,
     Change::RenewCertificates,
     Change::RepairDrift,
     Change::MoveAddresses,
@@ -69,13 +69,13 @@ const CHANGES: [Change; 11] = [
     Change::Shrink,
     Change::Upgrade,
     Change::ReplaceServer,
-    Change::ChangePorts,
+    Change::SetPorts,
 ];
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::ChangeOption => "another option",
+            Self::SetOption => "another option",
             Self::Grow => "three become five",
             Self::WipeMember => "data lost",
             Self::Shrink => "five become three",
@@ -85,7 +85,7 @@ impl fmt::Display for Change {
             Self::MoveAddresses => "other public addresses",
             Self::RepairDrift => "drift",
             Self::RenewCertificates => "certificates that end soon",
-            Self::ChangePorts => "other ports",
+            Self::SetPorts => "other ports",
         })
     }
 }
@@ -166,7 +166,7 @@ impl<'a> KillTrials<'a> {
             .filter(fits)
             .min_by_key(tried)
             .copied()
-            .unwrap_or(Change::ChangeOption)
+            .unwrap_or(Change::SetOption)
     }
 
     /// Destroys the cluster and bootstraps a new one with the oldest etcd, since the trials never downgrade.
@@ -252,10 +252,10 @@ impl<'a> KillTrials<'a> {
         let hosts = self.fixture.member_hosts.clone();
         let mut dead = None;
         match change {
-            Change::ChangeOption => self.snapshot_count = Some(self.snapshot_count.unwrap_or(20_000) + 1),
+            Change::SetOption => self.snapshot_count = Some(self.snapshot_count.unwrap_or(20_000) + 1),
             Change::Upgrade => self.version_index += 1,
             Change::RotateCas => self.ca_rotations += 1,
-            Change::ChangePorts => self.port_changes += 1,
+            Change::SetPorts => self.port_changes += 1,
             Change::RenewCertificates => age_peer_certificates(&self.fixture)?,
             Change::RepairDrift => self.introduce_drift()?,
             Change::MoveAddresses => self.move_random_hosts()?,

@@ -16,11 +16,11 @@ use crate::SERVER_DIR;
 
 /// How the embedded etcd starts: as a new cluster, as a forced cluster of one, or as a member of an existing cluster.
 pub(crate) enum StartMode {
-    NewCluster,
+    New,
     /// etcd starts with its data, as the only member.
-    ForceNewCluster,
+    ForceNew,
     /// etcd starts with this initial cluster, or from its data if the string is empty.
-    ExistingCluster(String),
+    Existing(String),
 }
 
 /// An entry of the member list, as a joining server receives it.
@@ -167,11 +167,11 @@ impl EmbeddedEtcd {
     pub(crate) fn start(&self, initial: &StartMode, removed: &Arc<AtomicBool>) -> Result<Child> {
         let dir = format!("{SERVER_DIR}/db/etcd");
         let tls = format!("{SERVER_DIR}/tls/etcd");
-        let forced = matches!(initial, StartMode::ForceNewCluster);
+        let forced = matches!(initial, StartMode::ForceNew);
         let (state, cluster) = match initial {
-            StartMode::ForceNewCluster => ("existing", String::new()),
-            StartMode::NewCluster => ("new", format!("{}={}", self.name, self.peer_url())),
-            StartMode::ExistingCluster(members) => ("existing", members.clone()),
+            StartMode::ForceNew => ("existing", String::new()),
+            StartMode::New => ("new", format!("{}={}", self.name, self.peer_url())),
+            StartMode::Existing(members) => ("existing", members.clone()),
         };
         let loopback = "https://127.0.0.1";
         let client = format!("https://{}:2379", self.address);

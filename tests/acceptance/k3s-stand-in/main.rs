@@ -180,10 +180,10 @@ fn run_server(arguments: &[String]) -> Result<()> {
         "level=fatal cannot perform cluster-reset while server URL is set - remove server from configuration before resetting"
     );
     let critical = critical_options(&options);
-    let mut initial = StartMode::ExistingCluster(String::new());
+    let mut initial = StartMode::Existing(String::new());
     let (cas, join) = match options.last_value("server") {
         _ if reset => {
-            initial = StartMode::ForceNewCluster;
+            initial = StartMode::ForceNew;
             (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
         }
         _ if has_log => (ClusterCas::load()?, None),
@@ -193,7 +193,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
         }
         // As older releases do, without a message.
         None if options.last_value("cluster-init") == Some("true") || was_removed => {
-            initial = StartMode::NewCluster;
+            initial = StartMode::New;
             (ClusterCas::load().or_else(|_| ClusterCas::generate())?, None)
         }
         None => {
@@ -212,7 +212,7 @@ fn run_server(arguments: &[String]) -> Result<()> {
     cas.issue_server_certificates(&names)?;
     let etcd = EmbeddedEtcd::new(node, &own)?;
     if let Some(url) = join {
-        initial = StartMode::ExistingCluster(etcd.join_as_learner(|| supervisor::fetch_members(url, &token))?);
+        initial = StartMode::Existing(etcd.join_as_learner(|| supervisor::fetch_members(url, &token))?);
     }
     let removed = Arc::new(AtomicBool::new(false));
     let mut child = etcd.start(&initial, &removed)?;

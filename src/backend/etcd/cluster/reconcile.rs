@@ -12,7 +12,7 @@ use super::observation::ServerObservation;
 use super::preflight::Preflight;
 use super::restore::BootstrapSnapshot;
 use super::servers::{has_wal, observe_and_borrow_certificate, write_view_and_permit};
-use crate::config::distribution::Distribution as Program;
+use crate::config::distribution::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
@@ -320,7 +320,7 @@ impl EtcdAdmin for ClusterBackend<'_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
-        let lock = take_cluster_lock(survey, limits.deadline, Program::Etcd).await;
+        let lock = take_cluster_lock(survey, limits.deadline, Distribution::Etcd).await;
         lock.map_err(|error| error.to_string())
     }
 }

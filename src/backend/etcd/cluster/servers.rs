@@ -341,7 +341,7 @@ pub(crate) async fn list_cluster_names(host: &Host, within: Duration) -> Result<
 mod tests {
     use std::process::Command;
 
-    use crate::host::{ANSWERS, test_shells};
+    use crate::host::{REPORT_FUNCTIONS, test_shells};
 
     /// Sets up a server on which the member's user has made three symlinks to other users' data, and a directory whose
     /// name has a symlink's name as its first line.
@@ -373,7 +373,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("a folder");
             let root = dir.path().canonicalize().expect("it is there");
             let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
-            let script = [ANSWERS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
+            let script = [REPORT_FUNCTIONS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &script]);
             let output = command.current_dir(&root).env("LC_ALL", "C").output().expect("it runs");

@@ -374,7 +374,7 @@ fn listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
 mod tests {
     use std::process::Command;
 
-    use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, test_shells};
+    use crate::host::{DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
 
     /// Sets up a server whose previous etcd user has the ID 65534. Just before the recursive `chown`, that user tries
     /// to swap an entry of each directory for a symlink.
@@ -417,7 +417,7 @@ mod tests {
             "find \"$data\" ! -user daemon",
         );
         let script = [
-            ANSWERS,
+            REPORT_FUNCTIONS,
             DISK_SYNC_FUNCTIONS,
             PRIVILEGE_FUNCTIONS.text(),
             MOUNT_FUNCTIONS.text(),

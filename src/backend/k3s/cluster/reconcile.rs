@@ -15,7 +15,7 @@ use super::member_identity::member_identifier;
 use super::prepare::{OptionalWrites, write_cluster_files};
 use crate::backend::k3s::etcd_client::close_stale_connections;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
-use crate::config::distribution::Distribution as Program;
+use crate::config::distribution::Distribution;
 use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
 use crate::config::model::server::servers_with_new_ssh_route;
 use crate::core::membership::bootstrap::ServerContents;
@@ -34,7 +34,7 @@ use crate::core::topology::routes::{self, ChangedRoute};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::links::FailedLink;
-use crate::fleet::members::list_changes::change_list_until_confirmed;
+use crate::fleet::members::list_changes::{self, change_list_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::turn::take_cluster_lock;
 use crate::fleet::servers::connections::Connections;
@@ -286,7 +286,7 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
-        let lock = take_cluster_lock(survey, limits.deadline, Program::K3s).await;
+        let lock = take_cluster_lock(survey, limits.deadline, Distribution::K3s).await;
         lock.map_err(|error| error.to_string())
     }
 }
@@ -381,7 +381,7 @@ impl Backend for K3sClusterBackend<'_> {
         let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
         let outcome =
             change_list_until_confirmed(connections, deadline, &survey.voter_apis, gone, remove, close_stale).await;
-        outcome.map_err(|unlisted| unlisted.removal_error_message())
+        outcome.map_err(|unlisted| list_changes::removal_error_message(&unlisted))
     }
 
     async fn run_final_checks(&self) -> bool {

@@ -1,10 +1,10 @@
 //! The attributes that all actions have, and their validation.
 
+use crate::config::declare::attributes;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::schema::cluster::{inputs_for_client_blocks, leader_choice_inputs};
 use crate::config::schema::timeouts;
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use crate::backend::etcd::status as look;
+use crate::backend::etcd::status;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::firewall_flows::{LINK_SERVICE, PEER_SERVICE, flows_between_servers};
 use crate::config::model::mocked::without_mocked_ports;
@@ -79,12 +79,12 @@ impl DataSource for ClusterStatus {
             async move {
                 (
                     name.clone(),
-                    look::observe_status(&self.connections, cluster, topology, name, timeout).await,
+                    status::observe_status(&self.connections, cluster, topology, name, timeout).await,
                 )
             }
         });
         let mut probes = join_all(looked).await.into_iter().collect();
-        look::record_data_divergence(&cluster.name, &mut probes).await;
+        status::record_data_divergence(&cluster.name, &mut probes).await;
         let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());

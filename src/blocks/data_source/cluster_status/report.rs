@@ -10,7 +10,9 @@ use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
 use super::{rounding, snapshots};
 use crate::ambient::clock;
 use crate::backend::etcd::status::{RejectedConnections, StatusObservation, majority_observation};
+use crate::config::declare::object;
 use crate::config::distribution::Distribution;
+use crate::config::field::Field;
 use crate::config::schema::member::CERTIFICATES;
 use crate::core::membership::damage::detect_copied_data;
 use crate::core::membership::health::{self, MemberRole, MembersWithoutServer, ObservedPair, evaluate_health};
@@ -24,8 +26,6 @@ use crate::etcd::layout::unit_name;
 use crate::fleet::links;
 use crate::fleet::members::etcd_client::servers_by_member_id;
 use crate::host::manual_commands;
-use crate::plugin::declare::object;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// For each certificate of a member: its file name, its attribute in `certificate_expiry`, and its purpose as messages

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::config::declare::attributes;
 use crate::config::model::firewall_flows::{FlowObject, flows_type};
 use crate::config::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_ca_attributes};
 use crate::config::schema::member::{MEMBER, PerCertificateValues};
 use crate::config::schema::timeouts;
-use crate::plugin::declare::attributes;
 use crate::plugin::schema::Schema;
 
 pub(super) fn schema() -> Schema {

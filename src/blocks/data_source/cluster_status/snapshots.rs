@@ -2,7 +2,7 @@
 
 use super::schema::SNAPSHOTS_STATUS;
 use crate::backend::etcd::status::snapshots::ScheduledSnapshotsStatus;
-use crate::plugin::declare::object;
+use crate::config::declare::object;
 use crate::plugin::value::Value;
 
 pub(super) fn status_value(probe: &ScheduledSnapshotsStatus) -> Value {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use proptest::prelude::*;
 
 use super::{report, schema};
-use crate::backend::etcd::status::{self as look, StatusObservation};
+use crate::backend::etcd::status::{self, StatusObservation};
 use crate::core::membership::health::FsyncStats;
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use crate::etcd::api::{Member, Status};
@@ -53,7 +53,7 @@ fn fake_observation(number: &str, clock: &str) -> StatusObservation {
     ));
     output.elapsed = Duration::from_millis(10);
     StatusObservation {
-        server: look::parse_server_status(&output, &two_server_topology(), 2380, SystemTime::now()),
+        server: status::parse_server_status(&output, &two_server_topology(), 2380, SystemTime::now()),
         fsync_stats: metrics.fsync_stats(None).map(FsyncStats::from),
         metrics: Some(metrics),
         ..StatusObservation::default()

@@ -13,13 +13,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::config::declare::attributes;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked::without_mocked_ports;
 use crate::config::schema::cluster::inputs_for_client_blocks;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
-use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};

@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use super::import_id::ImportTarget;
 use super::{ImportedCluster, ImportedMember, import_error, import_error_with_code};
+use crate::config::declare::object;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::server::ServerModel;
@@ -25,7 +26,6 @@ use crate::fleet::members::foreign_service::{self, ObservedForeignService};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Secret;
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};

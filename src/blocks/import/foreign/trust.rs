@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ObservedForeignServer, QUERY_TIMEOUT};
 use crate::blocks::import::import_error_with_code;
+use crate::config::declare::object;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
@@ -12,7 +13,6 @@ use crate::fleet::scripts::PROCESS_FILE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, Secret};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 

@@ -9,6 +9,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::ambient::clock;
 use crate::blocks::client_certificate::{issue, model};
+use crate::config::field::Field;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
@@ -18,7 +19,6 @@ use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 

@@ -5,11 +5,11 @@ use super::refusals::ClusterRefusal;
 use super::{ClusterResource, decode_without_cas};
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::blocks::ownership::bootstrapped::{is_all_data_lost, observed_bootstrapped};
+use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
 use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 

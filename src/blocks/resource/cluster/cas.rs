@@ -6,15 +6,15 @@ use time::OffsetDateTime;
 
 use super::warnings::Warning;
 use crate::ambient::clock;
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::ca_checks::{self, CA_FIELDS};
 use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired, count_certificates, parse};
 use crate::input::normalize_whitespace;
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value, to_value};
 
 /// The value of `rotation` while the members are being restarted to trust both the old and the new CA.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::config::declare::object;
 use crate::config::schema::cluster::{CLUSTER, ENDPOINTS, NEAR_ENDPOINTS};
 use crate::core::membership::leadership::is_in_every_quorum;
 use crate::core::topology::{Address, Endpoint, NetworkName, Server, Topology};
-use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
 /// The servers that a client in `network` can reach, each with the address that it uses. With `None`, the client is

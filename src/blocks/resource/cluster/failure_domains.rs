@@ -1,8 +1,8 @@
 //! The attribute `failure_domains`: the losses that the cluster tolerates, if every server runs a voting member.
 
+use crate::config::declare::object;
 use crate::config::schema::cluster::FAILURE_DOMAINS;
 use crate::core::topology::{NetworkName, Topology};
-use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 
 pub(super) fn attribute_value(topology: &Topology) -> Value {

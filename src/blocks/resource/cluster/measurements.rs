@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::preflight::{PreflightModel, servers_needing_preflight};
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
@@ -13,9 +15,7 @@ use crate::core::membership::leadership;
 use crate::core::membership::preflight::{DialOutcome, PreflightMeasurements, packet_loss_percent};
 use crate::core::topology::{RaftTiming, Server, Topology, timing};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::{Number, Value};
 
 const TIMING_ATTRIBUTES: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];

@@ -39,7 +39,7 @@ pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
     };
     let found = match find_outdated_state_evidence(&known, &shown)? {
         OutdatedStateEvidence::UnknownToken(servers) => OutdatedStateRefusal::UnknownToken(servers),
-        OutdatedStateEvidence::UnknownCas(servers) => OutdatedStateRefusal::UnknownCas(servers),
+        OutdatedStateEvidence::UnknownCas(servers) => OutdatedStateRefusal::CasNotInState(servers),
     };
     Some(found.into_diagnostic(prior.known(CLUSTER.name())?))
 }

@@ -8,6 +8,8 @@ use serde_json::Value as Json;
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{advertise_to_clients, cas, failure_domains, measurements, recovery};
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
 use crate::config::model::cluster as model;
 use crate::config::model::renamed_servers::renames_a_machine;
@@ -15,9 +17,7 @@ use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::warnings::failure_domain_warning;
 use crate::core::topology::{ClusterName, Domain, ServerName, Topology, timing};
 use crate::fleet::links;
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

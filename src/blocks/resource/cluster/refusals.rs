@@ -2,10 +2,10 @@
 //! codes.
 
 use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
+use crate::config::field::Field;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]

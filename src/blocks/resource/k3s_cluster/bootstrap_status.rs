@@ -4,8 +4,8 @@
 use super::{K3sClusterResource, decode_model};
 use crate::backend::k3s::cluster::cleanup::query_bootstrapped;
 use crate::blocks::ownership::bootstrapped::observed_bootstrapped;
+use crate::config::field::Field;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 impl K3sClusterResource {

@@ -3,10 +3,10 @@
 use super::{K3sClusterResource, decode_cluster, set_computed_attributes};
 use crate::blocks::import::import_id;
 use crate::blocks::import::k3s::read_cluster;
+use crate::config::declare::object;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::block::{ImportRequest, ImportResponse};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;

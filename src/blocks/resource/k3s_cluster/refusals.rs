@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
+use crate::config::field::Field;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]

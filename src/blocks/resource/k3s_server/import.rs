@@ -4,11 +4,11 @@ use super::{K3sServerResource, decode_server, plan_attributes};
 use crate::backend::k3s::server::model;
 use crate::blocks::import::k3s::read_cluster;
 use crate::blocks::import::{import_error_with_code, import_id, member_import_response};
+use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 

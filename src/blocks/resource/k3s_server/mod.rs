@@ -28,6 +28,7 @@ use crate::blocks::import::import_id;
 use crate::blocks::ownership::change::MemberApplyRequest;
 use crate::blocks::ownership::{ordering, shrinking};
 use crate::config::distribution::Distribution;
+use crate::config::field::Field;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -52,7 +53,6 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use ownership::RESOURCE_TYPE;

@@ -2,11 +2,11 @@
 
 use crate::backend::k3s::server::model::RESERVED_OPTIONS;
 use crate::backend::k3s::server::release;
+use crate::config::field::Field;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::{INSTALL, K3S_SERVER};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 

@@ -5,13 +5,13 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::key_name;
 use crate::blocks::access::{AccessError, error_diagnostic};
+use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{KEY, decode_base64};
 use crate::core::access::AccessRefusal;
 use crate::etcd::api::keys::{KeyEntry, MAX_LISTING_BYTES};
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::drift;
 use super::model::MemberModel;
 use crate::backend::etcd::member::moved_peers::{AddressChanges, peer_endpoints};
+use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::topology::Topology;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// Compares the planned topology with the prior state, and returns which peers have moved, whether the member itself

@@ -10,6 +10,7 @@ use crate::blocks::ownership::ordering::{
     refuse_join_during_change, refuse_swap_with_restart, too_few_stay_to_restart,
 };
 use crate::blocks::snapshot::planned_restore::planned_restore;
+use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, can_join_without_restart};
@@ -18,7 +19,6 @@ use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 pub(super) async fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {

@@ -2,8 +2,8 @@
 
 use crate::backend::etcd::member::binary::ExpectedBinary;
 use crate::backend::etcd::member::binary::owner::UploadedBinaries;
+use crate::config::field::Field;
 use crate::config::schema::member::{BINARY, MEMBER};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// What is known about the binary that the member is to run, from the prior state and the plan: its expected checksum,

@@ -1,11 +1,11 @@
 //! The attributes `metrics` and `scrape_target`.
 
 use crate::backend::etcd::member::model::METRICS_OPTION;
+use crate::config::declare::{attributes, object};
+use crate::config::field::Field;
 use crate::config::schema::member::{MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
 use crate::core::topology::{LINK_PORT, Topology};
-use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 attributes! {

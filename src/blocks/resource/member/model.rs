@@ -3,6 +3,7 @@
 use super::warnings::version_warning;
 use super::{metrics, snapshots};
 use crate::backend::etcd::member::model::parse_renewal_window;
+use crate::config::field::Field;
 use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -12,7 +13,6 @@ use crate::etcd::layout::hidden_ancestor_dir;
 use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

@@ -10,6 +10,7 @@ use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::model::default_data_dir;
 use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuers;
 use crate::backend::etcd::member::parts::configuration::render_configs;
+use crate::config::field::Field;
 use crate::config::model::service_state::ServiceState;
 use crate::config::model::{ca_checks, cluster, cluster_reference, server, server_change};
 use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
@@ -21,7 +22,6 @@ use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {

@@ -77,8 +77,8 @@ impl UpdateEffect {
         labels
     }
 
-    /// Describes the effect for the attribute `last_change`, such as "no restart". `may_be_new` is true if the server
-    /// may be a different machine than the one that the refresh observed.
+    /// Describes the effect for the attribute `last_change`, such as "no restart". `doubt` is the text for a plan
+    /// that sees no reason for a restart, and can't rule one out.
     fn last_change_text(&self, doubt: Option<&str>) -> String {
         match (self, self.certain_reason_labels().as_slice()) {
             (Self::Rejoins, _) => "joins again".to_owned(),

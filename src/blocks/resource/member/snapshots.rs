@@ -1,13 +1,13 @@
 //! The attribute `snapshots`: validation and plan.
 
 use crate::blocks::snapshot::encryption;
+use crate::config::field::Field;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled_snapshots;
 use crate::host::Secret;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 

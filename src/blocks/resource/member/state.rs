@@ -7,13 +7,13 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::backend::etcd::member::outcome::MemberOutcome;
 use crate::backend::etcd::member::parts::revocations;
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::reconcile::session::Session;
 use crate::etcd::certificates::parse;
-use crate::plugin::declare::object;
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcome) -> Value {

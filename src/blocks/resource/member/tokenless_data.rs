@@ -4,11 +4,11 @@ use super::model::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::apply_context::PriorMember;
 use crate::backend::etcd::member::data_ownership::AcceptedData;
+use crate::config::field::Field;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::ClusterAndMemberId;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 
 pub(super) fn prior_member(prior: &Value, member_id: &MemberModel) -> PriorMember {

@@ -4,12 +4,12 @@ use super::refusals::version_change_error;
 use super::warnings::Warning;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
 use crate::backend::etcd::member::versions::{V2ApiUsage, VersionInspector};
+use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradePath;
 use crate::etcd::version::{MinorVersion, Version, VersionChange, VersionRefusal};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 
 /// The patch release of 3.5 that etcd's guide recommends before an upgrade to 3.6.

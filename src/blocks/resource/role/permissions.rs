@@ -1,10 +1,10 @@
 //! Converts between a role's attribute `permissions` and etcd's permissions.
 
+use crate::config::declare::object;
+use crate::config::field::Field;
 use crate::config::schema::access::{PERMISSION, ROLE};
 use crate::core::access::{AccessLevel, KeyRange, Permissions};
-use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim::as_safe_text;
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::{quorum, unmounted_disk};
+use crate::membership::k3s::K3sRefusal;
+use crate::membership::{quorum, unmounted_disk};
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]

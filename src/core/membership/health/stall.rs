@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::core::membership::quorum;
+use crate::membership::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteStall {

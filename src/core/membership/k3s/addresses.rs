@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::{DatastoreState, ServerContents};
-use crate::core::membership::member_list::MemberList;
-use crate::core::membership::quorum;
+use crate::membership::member_list::MemberList;
+use crate::membership::quorum;
 
 /// Whether a reachable server has a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub enum OldMemberRemovalError {
 ///
 /// # Errors
 /// If their removal would not leave a healthy quorum.
-pub fn old_member_ids_to_remove(
+pub(crate) fn old_member_ids_to_remove(
     list: &MemberList,
     renewed: &BTreeSet<String>,
 ) -> Result<Vec<u64>, OldMemberRemovalError> {
@@ -94,7 +94,7 @@ pub fn old_member_ids_to_remove(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::member_list::MemberListEntry;
+    use crate::membership::member_list::MemberListEntry;
 
     fn private_ip(last: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 0, 0, last)

@@ -1,12 +1,12 @@
 //! Decides the next step of a k3s server. It restarts and joins by the same rules as every member
-//! ([`crate::core::membership::member`]). Unlike those, it bootstraps alone, adds itself to the member list, and is
+//! ([`crate::membership::member`]). Unlike those, it bootstraps alone, adds itself to the member list, and is
 //! ready later than its etcd.
 
 use std::collections::BTreeMap;
 
 use super::shared_options::JoinOptionsCheck;
 use super::{K3sChangeRefusal, K3sRefusal, ObservedServer, OtherServerState, decide_start, start_completes_quorum};
-use crate::core::membership::member::{
+use crate::membership::member::{
     self, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
     ReportedRole, RunMemory, StartMode, next_join_step, step_before_restart,
 };
@@ -15,7 +15,7 @@ use crate::core::membership::member::{
 /// be starting k3s with it.
 const MAX_PERMIT_RETRIES: u8 = 5;
 
-pub type Step = member::Step<Operation>;
+pub(crate) type Step = member::Step<Operation>;
 
 /// The operations that exist only for k3s servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub enum UnlistedReason {
 
 /// The inputs of the next step that are specific to a k3s server, in addition to those that every member has.
 #[derive(Clone, Debug, Default)]
-pub struct K3sServerFacts {
+pub(crate) struct K3sServerFacts {
     pub server: String,
     /// The number of servers with an embedded etcd; 0 with a `datastore`.
     pub etcd_server_count: usize,
@@ -96,7 +96,7 @@ pub struct K3sServerFacts {
     pub yield_count: u8,
 }
 
-pub fn next_step(
+pub(crate) fn next_step(
     observed: &ObservedMember,
     memory: &RunMemory,
     desired: &DesiredMember,
@@ -281,7 +281,7 @@ fn next_step_to_join_k3s(memory: &RunMemory, desired: &DesiredMember, facts: &K3
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::member::{ClusterWithLeader, ListedPeerUrls};
+    use crate::membership::member::{ClusterWithLeader, ListedPeerUrls};
 
     /// A cluster with two other voters.
     fn cluster_with_leader(own_status: MemberListStatus, healthy_other_voters: usize) -> ObservedCluster {

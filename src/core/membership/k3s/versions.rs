@@ -36,7 +36,7 @@ fn parse_major_minor(version: &str) -> Option<(u32, u32)> {
 /// # Errors
 ///
 /// [`VersionRefusal`] if it may not.
-pub fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefusal> {
+pub(crate) fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefusal> {
     let (Some((major, before)), Some((wanted_major, after))) = (parse_major_minor(from), parse_major_minor(to)) else {
         return Ok(());
     };

@@ -4,7 +4,7 @@
 #![doc = include_str!("adoption.md")]
 
 use super::{MemberRefusal, Operation, ReportedRole, RunMemory, Step, step_before_restart};
-use crate::core::membership::member::DesiredMember;
+use crate::membership::member::DesiredMember;
 
 /// How far the adoption of a member has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

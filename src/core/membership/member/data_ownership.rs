@@ -5,7 +5,7 @@ use super::{
     DataDirState, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
     Operation, RunMemory, Step,
 };
-use crate::core::membership::quorum;
+use crate::membership::quorum;
 
 /// The IDs of a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

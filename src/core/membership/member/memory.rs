@@ -1,7 +1,7 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
 use super::{ClusterVersions, DesiredMember, DowngradePath, ObservedCluster, OwnershipEvidence, ReportedRole};
-use crate::core::membership::damage::DataDamage;
+use crate::membership::damage::DataDamage;
 
 /// What the current run has learned about one member, and which operations it has completed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

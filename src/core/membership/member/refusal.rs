@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use crate::core::membership::consistency::DataDivergence;
-use crate::core::membership::k3s::K3sChangeRefusal;
-use crate::core::membership::lost_cluster::ETCD_DATA_LOST_ADVICE;
-use crate::core::membership::quorum;
-use crate::core::membership::remedy::Remedy;
+use crate::membership::consistency::DataDivergence;
+use crate::membership::k3s::K3sChangeRefusal;
+use crate::membership::lost_cluster::ETCD_DATA_LOST_ADVICE;
+use crate::membership::quorum;
+use crate::membership::remedy::Remedy;
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
@@ -193,12 +193,12 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::MountPointInsideData(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::core::membership::nested_mount::advice(point)
+                crate::membership::nested_mount::advice(point)
             ),
             MemberRefusal::DataDiskUnmounted(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::core::membership::unmounted_disk::advice(point)
+                crate::membership::unmounted_disk::advice(point)
             ),
             MemberRefusal::UnrecognizedData => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
@@ -228,7 +228,7 @@ impl fmt::Display for MemberRefusal {
                  its `recovery` back. If that cluster's member is still in use, give \
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
-            MemberRefusal::PortInUse(port, process) => f.write_str(&crate::core::membership::bootstrap::port_in_use_message(*port, process)),
+            MemberRefusal::PortInUse(port, process) => f.write_str(&crate::membership::bootstrap::port_in_use_message(*port, process)),
             MemberRefusal::NoClusterToJoin => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
                  join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \

@@ -2,7 +2,7 @@ mod bootstrap;
 mod properties;
 
 use super::*;
-use crate::core::membership::damage::DataDamage;
+use crate::membership::damage::DataDamage;
 
 /// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]

@@ -80,7 +80,7 @@ impl ClusterVersions {
     }
 
     /// Whether a downgrade has begun that would permanently keep the cluster below this minor version.
-    pub fn has_downgrade_below(&self, minor: u64) -> bool {
+    pub(crate) fn has_downgrade_below(&self, minor: u64) -> bool {
         self.reports
             .iter()
             .any(|report| report.downgrade_target.is_some_and(|target| target < minor))

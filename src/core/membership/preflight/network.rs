@@ -2,7 +2,7 @@
 //! pair makes one connection.
 
 use super::{BulkTransfer, ConnectionStats, DialOutcome, DialedPair, ProbeOutput};
-use crate::core::membership::sockets::{Socket, is_big_endian};
+use crate::membership::sockets::{Socket, is_big_endian};
 
 /// The script that starts the test listener, which runs [`responder_script`] for each connection.
 /// [`parse_listener_status`] parses the result.

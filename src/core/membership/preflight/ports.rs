@@ -1,7 +1,7 @@
 //! Checks that no other process uses a member's ports.
 
 use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, ServerMeasurements, Severity};
-use crate::core::membership::bootstrap::port_in_use_message;
+use crate::membership::bootstrap::port_in_use_message;
 
 /// The check that a member's ports are free. It is visible to other modules, which test whether the user has switched
 /// it off.

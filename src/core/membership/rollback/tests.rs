@@ -1,5 +1,5 @@
 use super::*;
-use crate::core::membership::member_state::MemberObservation;
+use crate::membership::member_state::MemberObservation;
 
 const INSTALLED_MEMBER: InstalledMember = InstalledMember {
     minor_version: 5,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Backend, ClusterKind, ClusterReconciler, ObservationsByServer, ReconcileClusterError};
-use crate::core::membership::machine_replacement::VotersAfterRelocation;
-use crate::core::membership::rerouting::{report_failed_paths, servers_that_must_listen_first};
+use crate::membership::machine_replacement::VotersAfterRelocation;
+use crate::membership::rerouting::{report_failed_paths, servers_that_must_listen_first};
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Fails if the change points servers at empty machines while their old machines still hold members that the quorum

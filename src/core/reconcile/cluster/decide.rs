@@ -6,16 +6,14 @@ use super::{
     Backend, ChangeKind, ClusterKind, ClusterOutcome, ClusterReconciler, ObservationsByServer, ObservedFleet,
     ReconcileClusterError, WritePlan,
 };
-use crate::core::membership::bootstrap::{
+use crate::membership::bootstrap::{
     BootstrapDecision, BootstrapRefusal, ObservedServer, decide_bootstrap, decide_resumed_bootstrap,
 };
-use crate::core::membership::bootstrap_phase::may_have_had_quorum;
-use crate::core::membership::k3s;
-use crate::core::membership::preflight::evaluate_checks;
-use crate::core::membership::server_location::{
-    LocatedServer, LocationError, find_location_errors, server_on_same_machine,
-};
-use crate::core::membership::server_removal::{
+use crate::membership::bootstrap_phase::may_have_had_quorum;
+use crate::membership::k3s;
+use crate::membership::preflight::evaluate_checks;
+use crate::membership::server_location::{LocatedServer, LocationError, find_location_errors, server_on_same_machine};
+use crate::membership::server_removal::{
     MemberListing, ServerContents, ServerRemovalDecision, ServerToRemove, decide_server_removal,
 };
 

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
-use crate::core::membership::k3s::addresses::{OldMemberRemovalError, old_member_ids_to_remove};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::survey_under_lock;
-use crate::core::reconcile::turn::Turn;
+use crate::membership::k3s::addresses::{OldMemberRemovalError, old_member_ids_to_remove};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::ports::survey_under_lock;
+use crate::reconcile::turn::Turn;
 
 /// How long to wait for a quorum. An election may be needed, since the replaced machine may have been the leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);

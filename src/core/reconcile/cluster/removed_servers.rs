@@ -7,11 +7,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
-use crate::core::membership::server_removal::ServerRemovalDecision;
-use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMemberPolicy, clean_up_servers};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::survey_under_lock;
-use crate::core::reconcile::turn::Turn;
+use crate::membership::server_removal::ServerRemovalDecision;
+use crate::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMemberPolicy, clean_up_servers};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::ports::survey_under_lock;
+use crate::reconcile::turn::Turn;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Cleans up each removed server as was decided, and returns the outcomes. `votes` is true if members of the

@@ -2,11 +2,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Mutex, PoisonError};
 
 use super::*;
-use crate::core::membership::member_list::{MemberList, MemberListEntry};
-use crate::core::membership::preflight;
-use crate::core::reconcile::cleanup::{CleanupReport, FailureCause, LeftoverMemberPolicy};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::turn::ClusterLock;
+use crate::membership::member_list::{MemberList, MemberListEntry};
+use crate::membership::preflight;
+use crate::reconcile::cleanup::{CleanupReport, FailureCause, LeftoverMemberPolicy};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::turn::ClusterLock;
 
 /// A fake backend that returns the responses which a test has set up, and records the calls that it gets.
 #[derive(Default)]
@@ -406,7 +406,7 @@ async fn a_removed_server_is_cleaned_up_after_the_views_are_written() {
         "survey",
         "lock",
         "survey",
-        "clear Take",
+        "clear StopAndMoveDataAside",
     ];
     assert_eq!(backend.calls(), calls);
     assert!(matches!(done.cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Ran(_))] if name == "c1"));

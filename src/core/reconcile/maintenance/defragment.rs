@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 
 use super::{MaintenanceError, take_turn_and_survey};
-use crate::core::membership::leadership::LeaderPreference;
-use crate::core::membership::maintenance::{self, DefragmentStep, SurveyedMember};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::EtcdAdmin;
-use crate::core::reconcile::session::Session;
+use crate::membership::leadership::LeaderPreference;
+use crate::membership::maintenance::{self, DefragmentStep, SurveyedMember};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::ports::EtcdAdmin;
+use crate::reconcile::session::Session;
 
 /// Performs the steps of a defragmentation, and makes no decisions.
 #[async_trait]

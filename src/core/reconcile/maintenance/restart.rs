@@ -8,15 +8,15 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{MaintenanceError, take_turn_and_survey};
-use crate::core::membership::member::{
+use crate::membership::member::{
     DesiredMember, ListedPeerUrls, MemberRefusal, ObservedCluster, ObservedMember, RunMemory, StartMode, Step,
     next_step,
 };
-use crate::core::membership::member_list::MemberList;
-use crate::core::membership::ordering::ClusterSize;
-use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
-use crate::core::reconcile::ports::{DataComparison, Fleet, compare_data_once};
-use crate::core::reconcile::session::Session;
+use crate::membership::member_list::MemberList;
+use crate::membership::ordering::ClusterSize;
+use crate::reconcile::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
+use crate::reconcile::ports::{DataComparison, Fleet, compare_data_once};
+use crate::reconcile::session::Session;
 
 /// How often to survey a cluster again while it does not allow the restart.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::core::membership::damage::DataDamage;
-use crate::core::membership::member::{ListedPeerUrls, ObservedMember, ReportedRole, StartMode};
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::ports::{Fleet, RemoveMember};
+use crate::membership::damage::DataDamage;
+use crate::membership::member::{ListedPeerUrls, ObservedMember, ReportedRole, StartMode};
+use crate::membership::object_id::TerraformObjectId;
+use crate::reconcile::ports::{Fleet, RemoveMember};
 
 /// The result of checking the connections between members.
 pub enum PeerConnectivity<V, L> {

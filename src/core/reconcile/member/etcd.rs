@@ -9,13 +9,13 @@ use super::{
     DesiredState, DisruptiveEffect, MemberKind, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
     ReconciledMember,
 };
-use crate::core::membership::member::{
+use crate::membership::member::{
     AdoptionStage, ClusterVersions, DataDirState, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
     Operation, OwnershipEvidence, RunMemory, Step, may_start_without_turn, next_step,
 };
-use crate::core::membership::quorum;
-use crate::core::reconcile::limits::{CallLimits, HEALTH_TIMEOUT};
-use crate::core::reconcile::session::Session;
+use crate::membership::quorum;
+use crate::reconcile::limits::{CallLimits, HEALTH_TIMEOUT};
+use crate::reconcile::session::Session;
 
 /// Performs the operations that are specific to standalone etcd. Implementations do the I/O and make no decisions.
 #[async_trait]

@@ -9,13 +9,13 @@ use super::{
     DesiredState, DisruptiveEffect, MemberKind, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
     ReconciledMember,
 };
-use crate::core::membership::k3s::shared_options::{SharedOptions, check_join_options};
-use crate::core::membership::k3s::step::{K3sServerFacts, Operation, StartProgress, Step, UnlistedReason, next_step};
-use crate::core::membership::k3s::{ObservedServer, OtherServerState};
-use crate::core::membership::member::{DataDirState, MemberRefusal, MemberServiceState, StartMode};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::EtcdAdmin;
-use crate::core::reconcile::session::Session;
+use crate::membership::k3s::shared_options::{SharedOptions, check_join_options};
+use crate::membership::k3s::step::{K3sServerFacts, Operation, StartProgress, Step, UnlistedReason, next_step};
+use crate::membership::k3s::{ObservedServer, OtherServerState};
+use crate::membership::member::{DataDirState, MemberRefusal, MemberServiceState, StartMode};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::ports::EtcdAdmin;
+use crate::reconcile::session::Session;
 
 /// The observed state of all servers of a k3s cluster, by server name.
 pub struct ObservedFleet {

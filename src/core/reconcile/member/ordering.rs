@@ -2,7 +2,7 @@
 //! and restarts wait for each other.
 
 use super::*;
-use crate::core::reconcile::ports::{DataComparison, compare_data_once};
+use crate::reconcile::ports::{DataComparison, compare_data_once};
 
 impl<B: Backend> MemberReconciler<'_, B> {
     /// Returns `step`, or a refusal if it is a restart or a join and the voters hold different data. Returns `None` if

@@ -5,11 +5,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::core::membership::consistency::DataDivergence;
-use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::session::Session;
-use crate::core::reconcile::turn::{ClusterLock, Turn};
+use crate::membership::consistency::DataDivergence;
+use crate::membership::member_list::MemberList;
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::session::Session;
+use crate::reconcile::turn::{ClusterLock, Turn};
 
 #[async_trait]
 pub trait EtcdAdmin: Sync {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 
 use super::admin::EtcdAdmin;
-use crate::core::membership::member::MemberRefusal;
+use crate::membership::member::MemberRefusal;
 
 /// Runs scripts on the other servers of a cluster. No method fails: an unreachable server is left out. The queries have
 /// defaults for callers whose loop never uses them. Each default is the cautious result, with which a loop waits or

@@ -12,12 +12,12 @@ pub struct PendingJoins {
 }
 
 impl PendingJoins {
-    pub fn is_any_in_progress(&self) -> bool {
+    pub(crate) fn is_any_in_progress(&self) -> bool {
         !lock_ignoring_poison(&self.unblocked_members).is_empty()
     }
 
     /// Marks a member as joining until the returned guard is dropped.
-    pub fn begin(self: &Arc<Self>, member: &str) -> JoinGuard {
+    pub(crate) fn begin(self: &Arc<Self>, member: &str) -> JoinGuard {
         let joining = JoinGuard {
             joins: Arc::clone(self),
             member: member.to_owned(),
@@ -36,7 +36,7 @@ pub struct JoinGuard {
 impl JoinGuard {
     /// Sets whether this join is blocked by pending restarts. A blocked join does not count as in progress, so that no
     /// restart waits for it in turn.
-    pub fn set_blocked(&self, is_held_up: bool) {
+    pub(crate) fn set_blocked(&self, is_held_up: bool) {
         let mut under_way = lock_ignoring_poison(&self.joins.unblocked_members);
         match is_held_up {
             true => under_way.remove(&self.member),

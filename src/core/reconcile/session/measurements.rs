@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::lock_ignoring_poison;
-use crate::core::membership::leadership::LeaderPreference;
+use crate::membership::leadership::LeaderPreference;
 
 #[derive(Default)]
 pub struct Measurements {

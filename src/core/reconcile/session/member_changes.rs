@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use tokio::sync::watch;
 
 use super::lock_ignoring_poison;
-use crate::core::membership::member_list::MemberList;
+use crate::membership::member_list::MemberList;
 
 #[derive(Default)]
 pub struct MemberChanges {
@@ -32,7 +32,7 @@ impl MemberChanges {
     }
 
     /// Records that a member is to be removed permanently, and will not come back in this run.
-    pub fn announce_leaving(&self, member: &str) {
+    pub(crate) fn announce_leaving(&self, member: &str) {
         lock_ignoring_poison(&self.state).incoming_members.remove(member);
         self.leaving_members.send_modify(|all| {
             all.insert(member.to_owned());
@@ -56,24 +56,24 @@ impl MemberChanges {
     }
 
     /// Returns the members whose creation or update Terraform has requested so far in this run.
-    pub fn incoming_members(&self) -> BTreeSet<String> {
+    pub(crate) fn incoming_members(&self) -> BTreeSet<String> {
         lock_ignoring_poison(&self.state).incoming_members.clone()
     }
 
     /// Whether the permanent removal of all these members has been announced.
-    pub fn are_all_leaving(&self, members: &BTreeSet<String>) -> bool {
+    pub(crate) fn are_all_leaving(&self, members: &BTreeSet<String>) -> bool {
         self.leaving_members.borrow().is_superset(members)
     }
 
     /// Waits until the permanent removal of all these members has been announced.
-    pub async fn wait_until_all_are_leaving(&self, members: &BTreeSet<String>) {
+    pub(crate) async fn wait_until_all_are_leaving(&self, members: &BTreeSet<String>) {
         let mut leaving = self.leaving_members.subscribe();
         // The sender is `self`, and lives as long as this.
         let _ = leaving.wait_for(|all| all.is_superset(members)).await;
     }
 
     /// Marks a member as being removed until the returned guard is dropped.
-    pub fn begin_removal(&self, member: &str) -> RemovalGuard<'_> {
+    pub(crate) fn begin_removal(&self, member: &str) -> RemovalGuard<'_> {
         self.removals_in_progress.send_modify(|all| {
             all.insert(member.to_owned());
         });
@@ -84,7 +84,7 @@ impl MemberChanges {
     }
 
     /// Waits until no removal of this member is in progress. Returns `true` if one was in progress.
-    pub async fn wait_for_removal_to_end(&self, member: &str) -> bool {
+    pub(crate) async fn wait_for_removal_to_end(&self, member: &str) -> bool {
         let mut removing = self.removals_in_progress.subscribe();
         let was = removing.borrow_and_update().contains(member);
         if was {
@@ -96,13 +96,13 @@ impl MemberChanges {
 
     /// Records that all members in `list` are removed in this run, so they are stopped without changes of the member
     /// list.
-    pub fn record_teardown_member_list(&self, list: &MemberList) {
+    pub(crate) fn record_teardown_member_list(&self, list: &MemberList) {
         lock_ignoring_poison(&self.state).member_list_at_teardown = Some(list.clone());
     }
 
     /// Returns the member list that a quorum confirmed when this run began to stop all members, or `None` if it has not
     /// begun to.
-    pub fn member_list_at_teardown(&self) -> Option<MemberList> {
+    pub(crate) fn member_list_at_teardown(&self) -> Option<MemberList> {
         lock_ignoring_poison(&self.state).member_list_at_teardown.clone()
     }
 }

@@ -23,14 +23,14 @@ impl MemberFailures {
 
     /// Records that `member` holds the turn and has not become healthy in the usual time. Only the first such member is
     /// kept.
-    pub fn record_overdue(&self, member: &str) {
+    pub(crate) fn record_overdue(&self, member: &str) {
         lock_ignoring_poison(&self.state)
             .overdue_member
             .get_or_insert_with(|| member.to_owned());
     }
 
     /// Records that the call which reconciles `member` has ended. `is_up` is true if it succeeded.
-    pub fn record_reconcile_result(&self, member: &str, is_up: bool) {
+    pub(crate) fn record_reconcile_result(&self, member: &str, is_up: bool) {
         let mut facts = lock_ignoring_poison(&self.state);
         if is_up {
             facts.failed_members.remove(member);
@@ -46,7 +46,7 @@ impl MemberFailures {
     }
 
     /// Returns the members whose create or update has failed in this run.
-    pub fn failed_members(&self) -> BTreeSet<String> {
+    pub(crate) fn failed_members(&self) -> BTreeSet<String> {
         lock_ignoring_poison(&self.state).failed_members.clone()
     }
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use super::lock_ignoring_poison;
-use crate::core::membership::consistency::{DataDivergence, MemberProgress};
-use crate::core::membership::machine_replacement::UnavailableServers;
-use crate::core::membership::outdated_state::ServerTokenAndCas;
+use crate::membership::consistency::{DataDivergence, MemberProgress};
+use crate::membership::machine_replacement::UnavailableServers;
+use crate::membership::outdated_state::ServerTokenAndCas;
 
 #[derive(Default)]
 pub struct RunObservations {
@@ -70,13 +70,13 @@ impl RunObservations {
         positions.values().copied().collect()
     }
 
-    pub fn record_data_comparison(&self, disagreement: Option<DataDivergence>) {
+    pub(crate) fn record_data_comparison(&self, disagreement: Option<DataDivergence>) {
         let mut facts = lock_ignoring_poison(&self.state);
         (facts.has_compared_data, facts.data_divergence) = (true, disagreement);
     }
 
     /// Whether this run has compared the members' data, or has tried to.
-    pub fn has_compared_data(&self) -> bool {
+    pub(crate) fn has_compared_data(&self) -> bool {
         lock_ignoring_poison(&self.state).has_compared_data
     }
 
@@ -121,16 +121,16 @@ impl RunObservations {
         lock_ignoring_poison(&self.state).has_no_quorum
     }
 
-    pub fn record_quorum_before_rerouting(&self) {
+    pub(crate) fn record_quorum_before_rerouting(&self) {
         lock_ignoring_poison(&self.state).had_quorum_before_rerouting = true;
     }
 
     /// Whether this run observed a quorum before it pointed members at new peer addresses.
-    pub fn had_quorum_before_rerouting(&self) -> bool {
+    pub(crate) fn had_quorum_before_rerouting(&self) -> bool {
         lock_ignoring_poison(&self.state).had_quorum_before_rerouting
     }
 
-    pub fn record_voter_count_at_failure(&self, voters: Option<usize>) {
+    pub(crate) fn record_voter_count_at_failure(&self, voters: Option<usize>) {
         lock_ignoring_poison(&self.state).voter_count_at_failure = voters;
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::lock_ignoring_poison;
-use crate::core::membership::k3s::shared_options::SharedOptions;
-use crate::core::membership::leaving::ClusterPlan;
+use crate::membership::k3s::shared_options::SharedOptions;
+use crate::membership::leaving::ClusterPlan;
 
 /// How long the plan of a member waits for Terraform to plan the cluster.
 const CLUSTER_PLAN_TIMEOUT: Duration = Duration::from_secs(2);

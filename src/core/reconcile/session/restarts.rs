@@ -27,18 +27,18 @@ impl PendingRestarts {
     }
 
     /// Whether any member waits to be restarted.
-    pub fn is_any_pending(&self) -> bool {
+    pub(crate) fn is_any_pending(&self) -> bool {
         !lock_ignoring_poison(&self.state).waiting_members.is_empty()
     }
 
     /// Whether some members are waiting for a restart, and `member` is not one of them.
-    pub fn are_only_others_pending(&self, member: &str) -> bool {
+    pub(crate) fn are_only_others_pending(&self, member: &str) -> bool {
         let facts = lock_ignoring_poison(&self.state);
         !facts.waiting_members.is_empty() && !facts.waiting_members.contains(member)
     }
 
     /// Marks a member as waiting for a restart until the returned guard is dropped.
-    pub fn begin_waiting(self: &Arc<Self>, member: &str) -> RestartGuard {
+    pub(crate) fn begin_waiting(self: &Arc<Self>, member: &str) -> RestartGuard {
         lock_ignoring_poison(&self.state)
             .waiting_members
             .insert(member.to_owned());
@@ -97,13 +97,13 @@ pub struct RestartGuard {
 impl RestartGuard {
     /// Whether other members are waiting for a restart too. Members that yield don't count, or else the old and the new
     /// leader would wait for each other after an election.
-    pub fn others_await_restart(&self) -> bool {
+    pub(crate) fn others_await_restart(&self) -> bool {
         let facts = lock_ignoring_poison(&self.restarts.state);
         let mut others = facts.waiting_members.difference(&facts.yielding_members);
         others.any(|other| *other != self.member)
     }
 
-    pub fn set_yields_to_others(&self, yields: bool) {
+    pub(crate) fn set_yields_to_others(&self, yields: bool) {
         let mut facts = lock_ignoring_poison(&self.restarts.state);
         match yields {
             true => facts.yielding_members.insert(self.member.clone()),
@@ -112,12 +112,12 @@ impl RestartGuard {
     }
 
     /// The member that did not come back from its restart in this run, if there is one.
-    pub fn failed_member(&self) -> Option<String> {
+    pub(crate) fn failed_member(&self) -> Option<String> {
         lock_ignoring_poison(&self.restarts.state).failed_member.clone()
     }
 
     /// Records that this member did not come back from its restart.
-    pub fn record_failure(&self) {
+    pub(crate) fn record_failure(&self) {
         lock_ignoring_poison(&self.restarts.state).failed_member = Some(self.member.clone());
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 
 use super::*;
-use crate::core::membership::leaving::ClusterPlan;
+use crate::membership::leaving::ClusterPlan;
 
 #[test]
 fn all_members_count_as_leaving_once_the_last_removal_is_announced() {

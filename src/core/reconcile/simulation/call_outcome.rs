@@ -1,6 +1,6 @@
 //! The outcome of a simulated Terraform call.
 
-use crate::core::membership::{bootstrap, joining, leaving, member, server_removal};
+use crate::membership::{bootstrap, joining, leaving, member, server_removal};
 
 #[derive(Debug)]
 pub(super) enum CallOutcome {

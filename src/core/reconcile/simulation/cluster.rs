@@ -1,5 +1,5 @@
 //! Performs the steps of creating, updating and destroying a cluster on simulated servers, for the production loop in
-//! [`crate::core::reconcile::cluster`]. All servers are worked on concurrently, each after its own random delay.
+//! [`crate::reconcile::cluster`]. All servers are worked on concurrently, each after its own random delay.
 
 mod backend;
 
@@ -15,14 +15,14 @@ use super::etcd::Simulation;
 use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_names, server_name};
 use super::shared::SharedSimulation;
-use crate::core::membership::bootstrap::{ObservedServer, ServerContents, is_bootstrapped};
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
-use crate::core::membership::{k3s, server_location};
-use crate::core::reconcile::cleanup::{
+use crate::membership::bootstrap::{ObservedServer, ServerContents, is_bootstrapped};
+use crate::membership::bootstrap_phase::BootstrapPhase;
+use crate::membership::{k3s, server_location};
+use crate::reconcile::cleanup::{
     CleanupBackend, CleanupOutcome, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
     clean_up_all_servers, servers_still_in_cluster,
 };
-use crate::core::reconcile::cluster::{
+use crate::reconcile::cluster::{
     self, ClusterChange, ClusterKind, ClusterOutcome, PriorClusterState, reconcile_cluster,
 };
 use backend::SimulatedClusterBackend;

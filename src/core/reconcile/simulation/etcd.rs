@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::history::{ClusterHistory, MemberEntries, MemberId, initial_member_id, peer_url_bit, voters};
 use super::machine::{DataFileState, Machine, MemberData, MemberSettings, ProcessState, ServerId};
 use super::rng::SeededRng;
-use crate::core::membership::joining::{self, JoinPreconditions, JoinRefusal};
-use crate::core::membership::member::ClusterAndMemberId;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::membership::quorum;
+use crate::membership::joining::{self, JoinPreconditions, JoinRefusal};
+use crate::membership::member::ClusterAndMemberId;
+use crate::membership::object_id::TerraformObjectId;
+use crate::membership::quorum;
 
 pub(super) type InvariantViolation = String;
 

@@ -3,7 +3,7 @@
 use super::call_outcome::CallError;
 use super::scenario::{ApplyOutcome, Event, Fault, Scenario, ScenarioRunner, ScenarioStep};
 use super::{checks_only_invariants, etcd_scenario};
-use crate::core::membership::member::MemberRefusal;
+use crate::membership::member::MemberRefusal;
 
 /// A rolling restart stops at the first member that fails, because an option that keeps one member from starting may do
 /// the same to all.

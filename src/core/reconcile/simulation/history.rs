@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::machine::{PeerPorts, ServerId};
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::membership::quorum;
+use crate::membership::object_id::TerraformObjectId;
+use crate::membership::quorum;
 
 pub(super) type MemberId = u32;
 

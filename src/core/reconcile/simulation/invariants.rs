@@ -4,8 +4,8 @@
 use super::etcd::{InvariantViolation, Simulation, Survey};
 use super::history::{ClusterHistory, MemberId, voters};
 use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
-use crate::core::membership::quorum;
-use crate::core::reconcile::cluster::{ClusterChange, ClusterOutcome, ObservedFleet, ReconcileClusterError};
+use crate::membership::quorum;
+use crate::reconcile::cluster::{ClusterChange, ClusterOutcome, ObservedFleet, ReconcileClusterError};
 
 impl Simulation {
     /// Whether the survey reflects everything that has happened so far. Some invariants apply only then, since the

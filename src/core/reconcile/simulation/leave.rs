@@ -1,5 +1,5 @@
 //! Performs the steps of removing a member on simulated servers, for the production loop in
-//! [`crate::core::reconcile::leave`].
+//! [`crate::reconcile::leave`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +13,14 @@ use super::etcd::{InvariantViolation, Simulation, Survey};
 use super::machine::{Machine, ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_names, server_name, surveying_server};
 use super::shared::SharedSimulation;
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
-use crate::core::membership::member_list::{MemberList, MemberListEntry};
-use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
-use crate::core::reconcile::leave::{Backend, RemovalRequest, RemoveMemberError, remove_member};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::member_list_change::{UnconfirmedChange, retry_until_confirmed};
-use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
-use crate::core::reconcile::turn::ClusterLock;
+use crate::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
+use crate::membership::member_list::{MemberList, MemberListEntry};
+use crate::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::reconcile::leave::{Backend, RemovalRequest, RemoveMemberError, remove_member};
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::member_list_change::{UnconfirmedChange, retry_until_confirmed};
+use crate::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
+use crate::reconcile::turn::ClusterLock;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -194,10 +194,7 @@ impl EtcdAdmin for RemovalBackend<'_> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare_voter_data(
-        &self,
-        survey: &Survey,
-    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<crate::membership::consistency::DataDivergence> {
         self.simulation.lock().compare_voter_data(survey)
     }
 

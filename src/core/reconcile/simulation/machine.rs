@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{MemberEntries, MemberId};
-use crate::core::membership::damage::DataDamage;
-use crate::core::membership::member::ClusterAndMemberId;
-use crate::core::membership::member_state::{MemberObservation, MemberState, StartFailure};
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::membership::rollback::RollbackRecord;
+use crate::membership::damage::DataDamage;
+use crate::membership::member::ClusterAndMemberId;
+use crate::membership::member_state::{MemberObservation, MemberState, StartFailure};
+use crate::membership::object_id::TerraformObjectId;
+use crate::membership::rollback::RollbackRecord;
 
 /// The number of a simulated server, which is its index in [`Simulation::machines`].
 pub(super) type ServerId = usize;

@@ -1,5 +1,5 @@
 //! Performs the steps of maintenance actions on simulated servers, for the production loops in
-//! [`crate::core::reconcile::maintenance`].
+//! [`crate::reconcile::maintenance`].
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::leave::HeldLock;
 use super::machine::{ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_name, server_name, surveying_server};
 use super::shared::SharedSimulation;
-use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
-use crate::core::membership::member_list::MemberList;
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::maintenance::{defragment, restart};
-use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
+use crate::membership::maintenance::{SurveyedMember, VersionAndProgress};
+use crate::membership::member_list::MemberList;
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::maintenance::{defragment, restart};
+use crate::reconcile::ports::{EtcdAdmin, Fleet};
 
 /// The simulated backend for one invocation of a restart or defragment action.
 pub(super) struct ActionBackend<'a> {
@@ -72,10 +72,7 @@ impl EtcdAdmin for ActionBackend<'_> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare_voter_data(
-        &self,
-        survey: &Survey,
-    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<crate::membership::consistency::DataDivergence> {
         self.simulation.lock().compare_voter_data(survey)
     }
 

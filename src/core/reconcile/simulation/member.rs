@@ -1,5 +1,5 @@
 //! Performs the steps of reconciling a member on simulated servers, for the production loop in
-//! [`crate::core::reconcile::member`].
+//! [`crate::reconcile::member`].
 
 mod etcd;
 mod k3s;
@@ -15,19 +15,19 @@ use super::call_outcome::{CallError, CallOutcome};
 use super::etcd::{InvariantViolation, Simulation, Survey};
 use super::history::{MemberEntries, MemberEntry, MemberId, initial_member_id, peer_url_bit};
 use super::leave::HeldLock;
-use super::machine::{Machine, MemberData, MemberSettings, PeerPorts, ProcessState as Runs, ServerId, ServerSet};
+use super::machine::{Machine, MemberData, MemberSettings, PeerPorts, ProcessState, ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_names, server_name, surveying_server};
 use super::shared::SharedSimulation;
-use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
-use crate::core::membership::member::{
+use crate::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
+use crate::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
     ReportedRole, StartMode,
 };
-use crate::core::membership::member_list::MemberList;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::member::{self, Backend, DesiredState, PeerConnectivity, ReconcileMemberError};
-use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
+use crate::membership::member_list::MemberList;
+use crate::membership::object_id::TerraformObjectId;
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::member::{self, Backend, DesiredState, PeerConnectivity, ReconcileMemberError};
+use crate::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -50,7 +50,7 @@ pub(super) struct MemberPlan {
     pub peer_addresses_changed: bool,
     /// Whether the last refresh found another member's data on the server.
     pub may_have_copied_data: bool,
-    pub cluster_size: crate::core::membership::ordering::ClusterSize,
+    pub cluster_size: crate::membership::ordering::ClusterSize,
 }
 
 /// The simulated backend that performs the steps of one [`MemberPlan`].
@@ -165,10 +165,7 @@ impl EtcdAdmin for SimulatedMember<'_> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare_voter_data(
-        &self,
-        survey: &Survey,
-    ) -> Option<crate::core::membership::consistency::DataDivergence> {
+    async fn compare_voter_data(&self, survey: &Survey) -> Option<crate::membership::consistency::DataDivergence> {
         self.simulation.lock().compare_voter_data(survey)
     }
 
@@ -265,7 +262,7 @@ impl Backend for SimulatedMember<'_> {
             nested_mount_point: None,
             was_never_installed: machine.installed_settings.is_none()
                 && machine.data.is_none()
-                && machine.process_state == Runs::Stopped,
+                && machine.process_state == ProcessState::Stopped,
             data: match machine.data {
                 Some(_) if machine.wal_deleted => DataDirState::WalDeleted,
                 Some(_) if machine.has_k3s_tombstone => DataDirState::RemovedMemberData,
@@ -276,10 +273,10 @@ impl Backend for SimulatedMember<'_> {
                 && machine.data.is_some(),
             service: match machine.process_state {
                 _ if machine.has_foreign_service => MemberServiceState::Stopped,
-                Runs::Running(_) => MemberServiceState::Running,
-                Runs::Crashed if self.is_k3s => MemberServiceState::Running,
-                Runs::Failed => MemberServiceState::Failed,
-                Runs::Stopped | Runs::Crashed => MemberServiceState::Stopped,
+                ProcessState::Running(_) => MemberServiceState::Running,
+                ProcessState::Crashed if self.is_k3s => MemberServiceState::Running,
+                ProcessState::Failed => MemberServiceState::Failed,
+                ProcessState::Stopped | ProcessState::Crashed => MemberServiceState::Stopped,
             },
             files_are_up_to_date: self.is_installed(machine),
             restart_needed: machine
@@ -454,7 +451,7 @@ impl Backend for SimulatedMember<'_> {
             }
             simulation.count_event("set aside");
             let machine = &mut simulation.machines[server];
-            machine.set_process_state(Runs::Stopped);
+            machine.set_process_state(ProcessState::Stopped);
             (machine.data, machine.has_k3s_tombstone) = (None, false);
             if self.is_k3s {
                 (machine.bootstrap_permit, machine.join_permit) = (None, None);
@@ -508,12 +505,12 @@ impl Backend for SimulatedMember<'_> {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
         let machine = &simulation.machines[self.plan.server];
-        Ok(!machine.is_up || machine.is_running() || (self.is_k3s && machine.process_state == Runs::Crashed))
+        Ok(!machine.is_up || machine.is_running() || (self.is_k3s && machine.process_state == ProcessState::Crashed))
     }
 
     async fn exited_with_stale_log(&self) -> bool {
         let machine = &self.simulation.lock().machines[self.plan.server];
-        machine.is_up && machine.has_stale_log() && machine.process_state == Runs::Failed
+        machine.is_up && machine.has_stale_log() && machine.process_state == ProcessState::Failed
     }
 
     async fn exited_error(&self) -> CallError {

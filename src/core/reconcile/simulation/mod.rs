@@ -334,7 +334,9 @@ fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> Sc
             .filter(|given| *given > 0)
             .unwrap_or(20_000),
         source_file: Some(file!()),
-        ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
+        ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel(
+            "../tests/proptest-regressions/core",
+        ))
     };
     // The same scenarios each time, unless a number is requested: those are new ones.
     let mut runner = match std::env::var_os("WORLD_STORIES") {

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 use super::machine::{ServerId, ServerSet};
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::session::Session;
+use crate::membership::object_id::TerraformObjectId;
+use crate::reconcile::session::Session;
 
 #[derive(Clone)]
 pub(super) struct ProviderProcess {

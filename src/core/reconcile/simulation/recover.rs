@@ -1,5 +1,5 @@
 //! Performs the steps of a recovery on simulated servers, for the production code in
-//! [`crate::core::reconcile::recover`].
+//! [`crate::reconcile::recover`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::history::{ClusterHistory, MemberEntry, initial_member_id, voters};
 use super::machine::{MemberData, ProcessState, ServerId, ServerSet};
 use super::provider_process::{parse_server_names, server_name};
 use super::shared::SharedSimulation;
-use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
-use crate::core::membership::voters::MembershipReport;
-use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
-use crate::core::reconcile::recover::Backend;
+use crate::membership::recovery::{ObservedServer, RecoveryRequest, ServerContents};
+use crate::membership::voters::MembershipReport;
+use crate::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::reconcile::recover::Backend;
 
 pub(super) struct RecoveryBackend<'a> {
     pub simulation: &'a SharedSimulation,

@@ -1,5 +1,5 @@
 //! Performs the steps of a rollback on simulated servers, for the production code in
-//! [`crate::core::reconcile::roll_back`].
+//! [`crate::reconcile::roll_back`].
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use super::etcd::Simulation;
 use super::machine::{ProcessState, ServerId};
 use super::provider_process::{parse_server_names, server_name};
 use super::recover::RecoveryBackend;
-use crate::core::membership::rollback::{
+use crate::membership::rollback::{
     InstalledMember, ObservedServers, RollbackRecord, RollbackRequest, RollbackServerFacts, RollbackSteps,
 };
-use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
-use crate::core::reconcile::roll_back::Backend;
+use crate::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::reconcile::roll_back::Backend;
 
 /// The simulated backend for a rollback. It reuses the recovery's backend, with both the old and the planned servers in
 /// `servers`, and with `survivor` unused.

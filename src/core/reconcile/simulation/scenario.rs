@@ -23,10 +23,10 @@ use super::call_outcome::CallError;
 use super::cluster::AddressMistakes;
 use super::etcd::{InvariantViolation, Simulation};
 use super::history::voters;
-use super::machine::{DataFileState, Machine, MemberSettings, PeerPorts, ProcessState as Runs, ServerId, ServerSet};
+use super::machine::{DataFileState, Machine, MemberSettings, PeerPorts, ProcessState, ServerId, ServerSet};
 use super::shared::{SharedSimulation, time_of_step};
 use super::terraform::{Config, PlanRefusal, Replacements, TerraformRun, TerraformState};
-use crate::core::membership::quorum;
+use crate::membership::quorum;
 
 pub(super) use disk_incidents::DiskIncident;
 pub(super) use events::Event;

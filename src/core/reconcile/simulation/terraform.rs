@@ -15,11 +15,11 @@ use super::etcd::Simulation;
 use super::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 use super::member::MemberPlan;
 use super::provider_process::ProviderProcess;
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
-use crate::core::membership::joining::JoinRefusal;
-use crate::core::membership::leaving::DeleteReason;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::membership::ordering::ClusterSize;
+use crate::membership::bootstrap_phase::BootstrapPhase;
+use crate::membership::joining::JoinRefusal;
+use crate::membership::leaving::DeleteReason;
+use crate::membership::object_id::TerraformObjectId;
+use crate::membership::ordering::ClusterSize;
 
 pub(super) use state::TerraformState;
 use state::{ClusterState, MemberResourceState};

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::{Diagram, NodeHealth, ObservedConnection};
-use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
+use crate::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 
 /// A topology with these numbers of servers in the networks `frankfurt`, `home`, `office` and so on.
 fn topology(layout: &[usize]) -> Topology {

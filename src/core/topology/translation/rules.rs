@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::hairpin::{HairpinRules, KUBE_API_PORT};
 use super::{AddressTranslation, ETCD_PORTS, Ipv4Addresses, KUBELET_PORT, WIREGUARD_PORT, ipv4_addresses};
-use crate::core::topology::names::ServerName;
+use crate::topology::names::ServerName;
 
 impl AddressTranslation {
     /// A server's NAT rules as input for `nft -f`: one transaction, which replaces the existing rules.

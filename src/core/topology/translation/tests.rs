@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::topology::tests::server;
-use crate::core::topology::{Domain, Scheme};
+use crate::topology::tests::server;
+use crate::topology::{Domain, Scheme};
 
 fn topology(servers: Vec<Server>) -> Topology {
     let main = ClusterName::parse("main").unwrap();

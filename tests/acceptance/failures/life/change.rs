@@ -18,7 +18,7 @@ use crate::harness::rng::SeededRng;
 pub(super) enum Change {
     Grow(&'static str),
     Shrink(&'static str),
-    ChangeOption,
+    SetOption,
     Upgrade,
     Downgrade,
     RotateCas,
@@ -109,7 +109,7 @@ impl Change {
         let possible = [
             absent.map(Self::Grow),
             member.filter(|_| desired.hosts.len() > 3).map(Self::Shrink),
-            Some(Self::ChangeOption),
+            Some(Self::SetOption),
             (desired.version_index + 1 < VERSIONS.len()).then_some(Self::Upgrade),
             // etcd 3.4 has no links, and no downgrade leads to it.
             (desired.version_index > 1).then_some(Self::Downgrade),
@@ -127,13 +127,13 @@ impl Change {
             )),
         ];
         let possible: Vec<Self> = possible.into_iter().flatten().collect();
-        rng.choose(&possible).unwrap_or(Self::ChangeOption)
+        rng.choose(&possible).unwrap_or(Self::SetOption)
     }
 
     /// About how long the apply of this change takes. The moments of faults are spread over that time.
     pub(super) fn estimated_duration(self) -> Duration {
         Duration::from_secs(match self {
-            Self::ChangeOption | Self::Upgrade | Self::Downgrade | Self::RotateCas => 25,
+            Self::SetOption | Self::Upgrade | Self::Downgrade | Self::RotateCas => 25,
             Self::Grow(_) | Self::SetOutboundOnly(_) | Self::ReplaceMachine(..) | Self::Restore => 15,
             Self::Shrink(_)
             | Self::MoveAddress(_)
@@ -154,7 +154,7 @@ impl ClusterLife<'_> {
                 desired.hosts.remove(host);
                 desired.outbound_only_host.take_if(|home| *home == host);
             }
-            Change::ChangeOption => desired.option_changes += 1,
+            Change::SetOption => desired.option_changes += 1,
             Change::Upgrade => (desired.version_index, desired.allow_downgrade) = (desired.version_index + 1, false),
             Change::Downgrade => (desired.version_index, desired.allow_downgrade) = (desired.version_index - 1, true),
             Change::RotateCas => desired.ca_rotations += 1,

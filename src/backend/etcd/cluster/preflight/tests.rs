@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use super::*;
 use crate::core::membership::preflight::{BulkTransfer, parse_probe_results};
 use crate::core::topology::DialResult;
-use crate::host::{ANSWERS, PRIVILEGE_FUNCTIONS, test_shells};
+use crate::host::{PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
 
 fn dialed_pair(to: &str, outcome: DialOutcome) -> DialedPair {
     DialedPair {
@@ -52,7 +52,7 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
     }
     for shell in test_shells() {
         let text = format!(
-            "LC_ALL=C; disk_of='{}'\n{ANSWERS}{PRIVILEGE_FUNCTIONS}{}measure_disk",
+            "LC_ALL=C; disk_of='{}'\n{REPORT_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}measure_disk",
             data.display(),
             include_str!("../../../../core/membership/preflight/disk.sh")
         );
@@ -156,7 +156,7 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
         .map(|(name, port)| format!("{name} 127.0.0.1 {port}"))
         .collect();
     let text = format!(
-        "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
+        "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{REPORT_FUNCTIONS}{}\nwait",
         targets.join(" "),
         network::PROBE_SCRIPT
     );
@@ -199,7 +199,7 @@ fn a_probe_reads_only_its_own_socket() {
     let _older = (older.expect("a connection"), listener.accept().expect("its other end"));
     let port = spawn_responder_on(listener, responder_script_for("b1"));
     let text = format!(
-        "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
+        "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{REPORT_FUNCTIONS}{}\nwait",
         network::PROBE_SCRIPT
     );
     let ran = Command::new("sh")

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::etcd::{binary, restore};
-use crate::host::{ANSWERS, DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS};
+use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS};
 
 const UNPRIVILEGED_UID: Option<u32> = Some(65534);
 
@@ -46,7 +46,7 @@ impl UserOwnedDataDir {
     fn run_script(&self, given: &str, script: &str) -> Output {
         let data = self.data_dir();
         let text = format!(
-            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
+            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{REPORT_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
             self.temp_dir.path().display(),
             data.display(),
             binary::BINARY_VERSION_FUNCTIONS

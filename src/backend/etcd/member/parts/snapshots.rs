@@ -14,7 +14,7 @@ use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
 use crate::etcd::restore;
-use crate::etcd::scheduled_snapshots::bucket::{self as copying, ca_file, secret_key_file};
+use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
 use crate::etcd::scheduled_snapshots::{self, SnapshotSchedule};
 use crate::etcd::version::Version;
 use crate::fleet::scripts::SCHEDULED_SNAPSHOT_FUNCTIONS;
@@ -158,7 +158,7 @@ fn desired_setup(
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
     if let Some(bucket) = &what.bucket {
         files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &what)));
-        files.push(file(copy_service, 0o644, copying::render_service(layout, &what)));
+        files.push(file(copy_service, 0o644, upload::render_service(layout, &what)));
     }
     files.extend([
         file(script, 0o755, scheduled_snapshots::render_script(layout, &what)),
@@ -187,8 +187,8 @@ fn all_setup_paths(layout: &Layout) -> [String; 7] {
         scheduled_snapshots::timer_file(cluster),
         secret_key_file(layout),
         ca_file(layout),
-        copying::script_file(layout),
-        copying::service_file(cluster),
+        upload::script_file(layout),
+        upload::service_file(cluster),
     ]
 }
 
@@ -220,7 +220,7 @@ pub(in crate::backend::etcd::member) async fn test_bucket_if_changed(
 ) -> Result<Option<String>, MemberApplyError> {
     let (DecodedMember { member, layout, .. }, desired) = (decoded, desired_setup(decoded, observed)?);
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
-    let settings = [copying::script_file(layout), secret_key_file(layout), ca_file(layout)];
+    let settings = [upload::script_file(layout), secret_key_file(layout), ca_file(layout)];
     let mut files = desired.iter().flat_map(|desired| &desired.files);
     let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(observed));
     let Some(s3) = s3.filter(|_| changes) else {
@@ -301,11 +301,11 @@ fn add_setup_steps(script: Script, desired: Option<&DesiredSnapshotSetup>, layou
     match desired
         .files
         .iter()
-        .any(|file| file.path == copying::service_file(cluster))
+        .any(|file| file.path == upload::service_file(cluster))
     {
         // A snapshot may still lack its copy.
         true => script
-            .set("copier", copying::service_name(cluster))
+            .set("copier", upload::service_name(cluster))
             .line("service_begin start \"$copier\""),
         false => script,
     }

@@ -380,7 +380,7 @@ fn is_final_step(step: &Step) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 4096,
-        ..ProptestConfig::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
+        ..ProptestConfig::with_failure_persistence(FileFailurePersistence::SourceParallel("../tests/proptest-regressions/core"))
     })]
 
     /// If reconciling is interrupted after any steps and begun again, it terminates and bootstraps at most once, and a

@@ -6,24 +6,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 
 use super::{AddressMistakes, ClusterResource, crash_during_script, private_ip, server_contents, server_names};
-use crate::core::membership::k3s::ObservedServer;
-use crate::core::membership::k3s::data_ownership::servers_with_recognized_data;
-use crate::core::membership::member_list::MemberList;
-use crate::core::membership::preflight::{self, DialOutcome, DialedPair, PreflightMeasurements};
-use crate::core::membership::rerouting::NewPathTest;
-use crate::core::membership::server_location::{self, LocationError};
-use crate::core::reconcile::cleanup::{
-    CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
-};
-use crate::core::reconcile::cluster::{
+use crate::membership::k3s::ObservedServer;
+use crate::membership::k3s::data_ownership::servers_with_recognized_data;
+use crate::membership::member_list::MemberList;
+use crate::membership::preflight::{self, DialOutcome, DialedPair, PreflightMeasurements};
+use crate::membership::rerouting::NewPathTest;
+use crate::membership::server_location::{self, LocationError};
+use crate::reconcile::cleanup::{CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure};
+use crate::reconcile::cluster::{
     Backend, BootstrapPermit, ClusterChange, ObservationsByServer, ObservedClusterServer, ObservedFleet,
 };
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::EtcdAdmin;
-use crate::core::reconcile::simulation::etcd::{Simulation, Survey};
-use crate::core::reconcile::simulation::leave::HeldLock;
-use crate::core::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
-use crate::core::reconcile::simulation::provider_process::server_name;
+use crate::reconcile::limits::CallLimits;
+use crate::reconcile::ports::EtcdAdmin;
+use crate::reconcile::simulation::etcd::{Simulation, Survey};
+use crate::reconcile::simulation::leave::HeldLock;
+use crate::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
+use crate::reconcile::simulation::provider_process::server_name;
 
 /// The simulated backend for one create or update of a cluster, with the cluster's desired servers and ports.
 pub(super) struct SimulatedClusterBackend<'a> {

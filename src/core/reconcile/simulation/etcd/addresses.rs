@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Simulation;
-use crate::core::reconcile::simulation::machine::{AddressesByServer, ServerId};
+use crate::reconcile::simulation::machine::{AddressesByServer, ServerId};
 
 impl Simulation {
     /// Returns the current addresses of these servers.

@@ -4,10 +4,8 @@ use super::super::history::voters;
 use super::super::machine::{ServerId, ServerSet};
 use super::super::provider_process::server_name;
 use super::{Simulation, Survey};
-use crate::core::membership::consistency::{
-    ComparedCluster, DataDivergence, KeyValueHash, VoterDataSample, find_divergence,
-};
-use crate::core::membership::outdated_state::{
+use crate::membership::consistency::{ComparedCluster, DataDivergence, KeyValueHash, VoterDataSample, find_divergence};
+use crate::membership::outdated_state::{
     KnownTokensAndCas, ServerTokenAndCas, find_outdated_state_evidence, keeps_hosts_file_entry,
 };
 

@@ -1,9 +1,9 @@
 //! What k3s does by itself: it bootstraps alone, adds itself as a learner, and promotes learners.
 
 use super::*;
-use crate::core::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
-use crate::core::reconcile::simulation::machine::ServerSet;
-use crate::core::reconcile::simulation::provider_process::server_name;
+use crate::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
+use crate::reconcile::simulation::machine::ServerSet;
+use crate::reconcile::simulation::provider_process::server_name;
 
 impl Simulation {
     /// Simulates `backend/k3s/guard.sh`, and the start of k3s up to the point where it has data. If the start fails,

@@ -3,7 +3,7 @@
 use super::super::history::{MemberEntry, MemberId, peer_url_bit, voters};
 use super::super::machine::ServerId;
 use super::Simulation;
-use crate::core::membership::quorum;
+use crate::membership::quorum;
 
 impl Simulation {
     /// Adds a learner, and returns whether it is in the member list afterward. As in etcd, a quorum must be connected,

@@ -1,7 +1,7 @@
 //! The start of a service: the guard, and then etcd itself.
 
 use super::*;
-use crate::core::reconcile::simulation::call_outcome::CallError;
+use crate::reconcile::simulation::call_outcome::CallError;
 
 impl Simulation {
     /// Simulates a start of the member's service: first `etcd/unit/guard.sh`, and then etcd itself. A failed start only

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::super::call_outcome::CallError;
 use super::super::machine::{ProcessState, ServerId};
 use super::Simulation;
-use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
+use crate::membership::member::{ClusterVersions, MemberVersionReport};
 
 impl Simulation {
     /// Simulates how the leader sets the cluster's version, and how the members that it reaches convert their data to

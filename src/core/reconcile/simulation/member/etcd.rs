@@ -1,7 +1,7 @@
 //! The operations of standalone etcd, on simulated servers.
 
 use super::*;
-use crate::core::membership::member::{ClusterVersions, OwnershipEvidence};
+use crate::membership::member::{ClusterVersions, OwnershipEvidence};
 
 #[async_trait]
 impl member::etcd::Backend for SimulatedMember<'_> {
@@ -13,7 +13,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
     /// 3.7.
     async fn has_unreadable_log_entries(&self, observation: &Machine) -> Result<bool, CallError> {
         let runs = match observation.process_state {
-            Runs::Running(desired) => Some(desired.minor_version),
+            ProcessState::Running(desired) => Some(desired.minor_version),
             _ => observation.last_run_minor_version(),
         };
         let looks = self.plan.settings.minor_version >= 7 && runs == Some(6);
@@ -27,7 +27,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
 
     async fn current_minor_version(&self, observation: &Machine) -> Result<Option<u64>, CallError> {
         Ok(match observation.process_state {
-            Runs::Running(desired) => Some(desired.minor_version),
+            ProcessState::Running(desired) => Some(desired.minor_version),
             _ => observation.last_run_minor_version(),
         })
     }
@@ -204,7 +204,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
             }
             let machine = &mut simulation.machines[server];
             if !machine.has_foreign_service {
-                machine.set_process_state(Runs::Stopped);
+                machine.set_process_state(ProcessState::Stopped);
                 (machine.is_service_enabled, machine.is_reverting_adoption) = (false, true);
             }
             if simulation.rng.one_in(2) {

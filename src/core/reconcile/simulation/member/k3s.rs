@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 
 use super::*;
-use crate::core::membership::k3s::step::UnlistedReason;
-use crate::core::membership::k3s::{OtherServerState, shared_options};
-use crate::core::reconcile::member::k3s::ObservedFleet;
-use crate::core::reconcile::simulation::provider_process::parse_server_name;
+use crate::membership::k3s::step::UnlistedReason;
+use crate::membership::k3s::{OtherServerState, shared_options};
+use crate::reconcile::member::k3s::ObservedFleet;
+use crate::reconcile::simulation::provider_process::parse_server_name;
 
 impl SimulatedMember<'_> {
     /// Simulates the start of a k3s server by the real backend: writes the files and the permit, and restarts the
@@ -124,8 +124,8 @@ impl member::k3s::Backend for SimulatedMember<'_> {
             machine.join_permit.take_if(|_| votes);
             machine.restart_pending &= !votes;
             match machine.process_state {
-                Runs::Failed | Runs::Stopped => Err(CallError::StartFailed),
-                Runs::Crashed | Runs::Running(_) => Ok(votes),
+                ProcessState::Failed | ProcessState::Stopped => Err(CallError::StartFailed),
+                ProcessState::Crashed | ProcessState::Running(_) => Ok(votes),
             }
         };
         while !self.run_script(ready).await? {
@@ -142,7 +142,7 @@ impl member::k3s::Backend for SimulatedMember<'_> {
 
     async fn record_start(&self) -> Result<(), CallError> {
         self.run_script(|simulation| {
-            if simulation.machines[self.plan.server].process_state == Runs::Failed {
+            if simulation.machines[self.plan.server].process_state == ProcessState::Failed {
                 return Err(CallError::StartFailed);
             }
             simulation.count_event("k3s started without a quorum");

@@ -1,13 +1,13 @@
 //! Maps each refusal to the actions that its message tells the user to take. Nothing here reads the simulation's state.
 //! Each match arm quotes the part of the message that it follows, and has no effect if the message lacks that text.
 
-use crate::core::membership::bootstrap::BootstrapRefusal;
-use crate::core::membership::k3s::K3sChangeRefusal;
-use crate::core::membership::leaving::LeavingRefusal;
-use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::remedy::Remedy;
-use crate::core::reconcile::simulation::call_outcome::CallError;
-use crate::core::reconcile::simulation::terraform::PlanRefusal;
+use crate::membership::bootstrap::BootstrapRefusal;
+use crate::membership::k3s::K3sChangeRefusal;
+use crate::membership::leaving::LeavingRefusal;
+use crate::membership::member::MemberRefusal;
+use crate::membership::remedy::Remedy;
+use crate::reconcile::simulation::call_outcome::CallError;
+use crate::reconcile::simulation::terraform::PlanRefusal;
 
 /// An action that the simulated user takes before the next apply, as an error message advises.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! database is full.
 
 use super::*;
-use crate::core::reconcile::simulation::etcd::DEFAULT_QUOTA;
+use crate::reconcile::simulation::etcd::DEFAULT_QUOTA;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JoinBlocker {

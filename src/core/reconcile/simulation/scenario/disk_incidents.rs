@@ -2,7 +2,7 @@
 //! such member may be removed from the cluster.
 
 use super::*;
-use crate::core::reconcile::simulation::history::MemberEntries;
+use crate::reconcile::simulation::history::MemberEntries;
 
 /// An incident that hits a server, but that its data survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident:
             simulation.count_event("files lost in a power cut");
         }
         DiskIncident::Unmounted => {
-            machine.set_process_state(Runs::Stopped);
+            machine.set_process_state(ProcessState::Stopped);
             machine.data_on_unmounted_disk = machine.data.take();
             simulation.count_event("disk not mounted");
         }

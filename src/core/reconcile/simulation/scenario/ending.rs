@@ -2,14 +2,14 @@
 //! cluster.
 
 use super::{ApplyOutcome, MAX_SERVERS, ScenarioRunner, power_on, wipe_data};
-use crate::core::membership::k3s::{K3sChangeRefusal, K3sRefusal};
-use crate::core::membership::remedy::Remedy;
-use crate::core::membership::{bootstrap, leaving, member, quorum};
-use crate::core::reconcile::simulation::call_outcome::CallError;
-use crate::core::reconcile::simulation::etcd::InvariantViolation;
-use crate::core::reconcile::simulation::history::voters;
-use crate::core::reconcile::simulation::machine::{ProcessState as Runs, ServerId, ServerSet};
-use crate::core::reconcile::simulation::terraform::{PlanRefusal, Replacements};
+use crate::membership::k3s::{K3sChangeRefusal, K3sRefusal};
+use crate::membership::remedy::Remedy;
+use crate::membership::{bootstrap, leaving, member, quorum};
+use crate::reconcile::simulation::call_outcome::CallError;
+use crate::reconcile::simulation::etcd::InvariantViolation;
+use crate::reconcile::simulation::history::voters;
+use crate::reconcile::simulation::machine::{ProcessState, ServerId, ServerSet};
+use crate::reconcile::simulation::terraform::{PlanRefusal, Replacements};
 
 impl ScenarioRunner {
     /// Removes all faults, lets the simulated user follow the remedies to a healthy cluster, and then applies the
@@ -239,7 +239,7 @@ impl ScenarioRunner {
                 let starts = {
                     let mut simulation = self.simulation();
                     simulation.count_event("copy moved back");
-                    simulation.machines[*copy].set_process_state(Runs::Stopped);
+                    simulation.machines[*copy].set_process_state(ProcessState::Stopped);
                     simulation.machines[*original].data = simulation.machines[*copy].data.take();
                     simulation.start_service(*original)?;
                     simulation.machines[*original].is_running()
@@ -386,7 +386,7 @@ impl ScenarioRunner {
             ));
         }
         let runs = |server: &ServerId| {
-            simulation.machines[*server].process_state == Runs::Running(self.config.settings_for(*server))
+            simulation.machines[*server].process_state == ProcessState::Running(self.config.settings_for(*server))
         };
         if let Some(other) = self.config.members.iter().find(|server| !runs(server)) {
             return Err(format!(

@@ -2,15 +2,15 @@
 //! and must end with a healthy cluster.
 
 use super::*;
-use crate::core::membership::recovery;
-use crate::core::reconcile::maintenance::MaintenanceError;
-use crate::core::reconcile::maintenance::defragment::defragment;
-use crate::core::reconcile::maintenance::restart::rolling_restart;
-use crate::core::reconcile::recover::{self as recovering, recover};
-use crate::core::reconcile::simulation::cluster::server_names;
-use crate::core::reconcile::simulation::maintenance::ActionBackend;
-use crate::core::reconcile::simulation::provider_process::{ProviderProcess, server_name};
-use crate::core::reconcile::simulation::recover::RecoveryBackend;
+use crate::membership::recovery;
+use crate::reconcile::maintenance::MaintenanceError;
+use crate::reconcile::maintenance::defragment::defragment;
+use crate::reconcile::maintenance::restart::rolling_restart;
+use crate::reconcile::recover::{self, recover};
+use crate::reconcile::simulation::cluster::server_names;
+use crate::reconcile::simulation::maintenance::ActionBackend;
+use crate::reconcile::simulation::provider_process::{ProviderProcess, server_name};
+use crate::reconcile::simulation::recover::RecoveryBackend;
 
 /// A scenario step that is not an ordinary change of the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -267,7 +267,7 @@ impl ScenarioRunner {
         &mut self,
         survivor: ServerId,
         lost_servers: ServerSet,
-    ) -> Result<Result<(), recovering::RecoveryError>, InvariantViolation> {
+    ) -> Result<Result<(), recover::RecoveryError>, InvariantViolation> {
         self.last_token += 1;
         self.completed_applies.set(self.completed_applies.get() + 1);
         let (simulation, servers) = (self.simulation.clone(), self.state.servers());
@@ -290,7 +290,7 @@ impl ScenarioRunner {
             new_token: self.last_token,
         };
         let mut outcome = self.run_with_background_events(recover(&backend, &desired)).await?;
-        if matches!(outcome, Err(recovering::RecoveryError::SurvivorStepFailed(_))) {
+        if matches!(outcome, Err(recover::RecoveryError::SurvivorStepFailed(_))) {
             // "Apply again: the recovery continues from this step."
             self.completed_applies.set(self.completed_applies.get() + 1);
             outcome = self.run_with_background_events(recover(&backend, &desired)).await?;

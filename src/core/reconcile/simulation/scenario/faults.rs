@@ -41,16 +41,16 @@ impl ScenarioRunner {
             Fault::PowerOn(server) => power_on(simulation, server),
             Fault::CrashInNextScript(server) => simulation.machines[server].crashes_in_next_script = true,
             Fault::EtcdCrash(server) if simulation.machines[server].is_running() => {
-                simulation.machines[server].set_process_state(Runs::Crashed)
+                simulation.machines[server].set_process_state(ProcessState::Crashed)
             }
-            Fault::StopService(server) => simulation.machines[server].set_process_state(Runs::Stopped),
+            Fault::StopService(server) => simulation.machines[server].set_process_state(ProcessState::Stopped),
             Fault::WipeData(server) => wipe_data(simulation, server),
             Fault::CorruptDataFiles(server) => {
                 let machine = &mut simulation.machines[server];
                 if let Some(log) = &mut machine.data {
                     log.file_state = DataFileState::DamagedUndetected;
                     if machine.is_running() {
-                        machine.set_process_state(Runs::Crashed);
+                        machine.set_process_state(ProcessState::Crashed);
                     }
                 }
             }

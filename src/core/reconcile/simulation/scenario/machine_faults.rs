@@ -1,7 +1,7 @@
 //! What happens to whole machines and their disks.
 
-use crate::core::reconcile::simulation::etcd::Simulation;
-use crate::core::reconcile::simulation::machine::{Machine, ProcessState, ServerId};
+use crate::reconcile::simulation::etcd::Simulation;
+use crate::reconcile::simulation::machine::{Machine, ProcessState, ServerId};
 
 pub(super) fn wipe_data(simulation: &mut Simulation, server: ServerId) {
     let machine = &mut simulation.machines[server];

@@ -8,16 +8,16 @@
 
 use super::advice::{self, UserAction};
 use super::{ApplyOutcome, ScenarioRunner, wipe_data};
-use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::member_state::{MemberState, StartFailure};
-use crate::core::membership::recovery::RecoveryRefusal;
-use crate::core::membership::remedy::Remedy;
-use crate::core::reconcile::recover::RecoveryError;
-use crate::core::reconcile::simulation::call_outcome::CallError;
-use crate::core::reconcile::simulation::etcd::InvariantViolation;
-use crate::core::reconcile::simulation::machine::{ProcessState, ServerId, ServerSet};
-use crate::core::reconcile::simulation::provider_process::parse_server_names;
-use crate::core::reconcile::simulation::terraform::TerraformState;
+use crate::membership::member::MemberRefusal;
+use crate::membership::member_state::{MemberState, StartFailure};
+use crate::membership::recovery::RecoveryRefusal;
+use crate::membership::remedy::Remedy;
+use crate::reconcile::recover::RecoveryError;
+use crate::reconcile::simulation::call_outcome::CallError;
+use crate::reconcile::simulation::etcd::InvariantViolation;
+use crate::reconcile::simulation::machine::{ProcessState, ServerId, ServerSet};
+use crate::reconcile::simulation::provider_process::parse_server_names;
+use crate::reconcile::simulation::terraform::TerraformState;
 
 const MAX_REMEDY_APPLIES: usize = 10;
 

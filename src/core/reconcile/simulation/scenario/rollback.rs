@@ -1,11 +1,11 @@
 //! Scenarios that roll a healthy cluster back to a snapshot. The first attempt meets faults, and may be killed.
 
 use super::*;
-use crate::core::membership::rollback::RollbackRequest;
-use crate::core::reconcile::roll_back::roll_back;
-use crate::core::reconcile::simulation::cluster::server_names;
-use crate::core::reconcile::simulation::recover::RecoveryBackend;
-use crate::core::reconcile::simulation::roll_back::{RollbackBackend, first_server};
+use crate::membership::rollback::RollbackRequest;
+use crate::reconcile::roll_back::roll_back;
+use crate::reconcile::simulation::cluster::server_names;
+use crate::reconcile::simulation::recover::RecoveryBackend;
+use crate::reconcile::simulation::roll_back::{RollbackBackend, first_server};
 
 impl ScenarioRunner {
     pub(super) async fn run_rollback_event(

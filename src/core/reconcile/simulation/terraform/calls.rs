@@ -9,9 +9,9 @@ use super::super::leave::{self, RemovalBackend};
 use super::super::provider_process::{ProviderProcess, server_name};
 use super::super::shared::SharedSimulation;
 use super::{ActiveCall, CompletedCall, MemberDelete, PlannedCall, TerraformRun};
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason};
-use crate::core::membership::member_state::OtherClusterServers;
-use crate::core::membership::object_id::is_superseded_by_newer_object;
+use crate::membership::leaving::{ClusterPlan, DeleteReason};
+use crate::membership::member_state::OtherClusterServers;
+use crate::membership::object_id::is_superseded_by_newer_object;
 
 /// The lowest `-parallelism` at which Terraform always plans the cluster while the plans of its members are still
 /// waiting for that.

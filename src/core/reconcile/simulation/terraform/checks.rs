@@ -1,11 +1,11 @@
 //! The checks of a plan that compare the state with the configuration and with the servers.
 
 use super::{Config, PlanRefusal, TerraformState};
-use crate::core::membership::member::can_join_without_restart;
-use crate::core::membership::ordering::joins_and_restarts_deadlock;
-use crate::core::reconcile::simulation::cluster::server_names;
-use crate::core::reconcile::simulation::etcd::Simulation;
-use crate::core::reconcile::simulation::machine::ServerSet;
+use crate::membership::member::can_join_without_restart;
+use crate::membership::ordering::joins_and_restarts_deadlock;
+use crate::reconcile::simulation::cluster::server_names;
+use crate::reconcile::simulation::etcd::Simulation;
+use crate::reconcile::simulation::machine::ServerSet;
 
 impl TerraformState {
     /// Runs the checks that can refuse a plan, and records in the simulation what the invariants must expect of this

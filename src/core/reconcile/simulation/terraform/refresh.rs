@@ -1,11 +1,11 @@
 //! The simulated refresh.
 
 use super::state::TerraformState;
-use crate::core::membership::object_id::is_superseded_by_newer_object;
-use crate::core::reconcile::simulation::cluster::phase_after_refresh;
-use crate::core::reconcile::simulation::etcd::Simulation;
-use crate::core::reconcile::simulation::history::{initial_member_id, peer_url_bit};
-use crate::core::reconcile::simulation::machine::ProcessState as Runs;
+use crate::membership::object_id::is_superseded_by_newer_object;
+use crate::reconcile::simulation::cluster::phase_after_refresh;
+use crate::reconcile::simulation::etcd::Simulation;
+use crate::reconcile::simulation::history::{initial_member_id, peer_url_bit};
+use crate::reconcile::simulation::machine::ProcessState;
 
 impl TerraformState {
     /// Refreshes the state from the simulated servers. It uses the addresses in the state, so a server whose address
@@ -52,7 +52,9 @@ impl TerraformState {
             state.peer_url_differs = false;
             state.is_running = machine.is_running();
             let log = machine.data.as_ref();
-            if let (Runs::Running(desired), true, Some(log)) = (machine.process_state, machine.knows_leader, log) {
+            if let (ProcessState::Running(desired), true, Some(log)) =
+                (machine.process_state, machine.knows_leader, log)
+            {
                 state.running_minor_version = desired.minor_version;
                 let list = simulation.cluster_histories[log.history_index].member_list_at(log.log_length);
                 state.is_running &= list.get(&log.member_id).is_some_and(|own| own.is_voter);

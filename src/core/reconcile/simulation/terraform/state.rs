@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{MemberDelete, PlannedCall};
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
-use crate::core::membership::leaving::DeleteReason;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::reconcile::simulation::cluster::PriorCluster;
-use crate::core::reconcile::simulation::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
+use crate::membership::bootstrap_phase::BootstrapPhase;
+use crate::membership::leaving::DeleteReason;
+use crate::membership::object_id::TerraformObjectId;
+use crate::reconcile::simulation::cluster::PriorCluster;
+use crate::reconcile::simulation::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 
 #[derive(Clone, Debug)]
 pub(super) struct ClusterState {

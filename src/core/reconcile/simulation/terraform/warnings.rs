@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::TerraformState;
-use crate::core::membership::member_state::MemberState;
-use crate::core::membership::remedy::Remedy;
-use crate::core::membership::voters;
-use crate::core::reconcile::simulation::etcd::Simulation;
-use crate::core::reconcile::simulation::history::MemberId;
-use crate::core::reconcile::simulation::machine::{ServerId, ServerSet};
-use crate::core::reconcile::simulation::provider_process::server_name;
+use crate::membership::member_state::MemberState;
+use crate::membership::remedy::Remedy;
+use crate::membership::voters;
+use crate::reconcile::simulation::etcd::Simulation;
+use crate::reconcile::simulation::history::MemberId;
+use crate::reconcile::simulation::machine::{ServerId, ServerSet};
+use crate::reconcile::simulation::provider_process::server_name;
 
 impl TerraformState {
     /// Returns the remedy that a plan advises for a lost quorum, or `None` if the cluster has a quorum.

@@ -9,7 +9,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, service_name};
 use crate::etcd::scheduled_snapshots::sandbox;
 use crate::host::shell::quote;
-use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
+use crate::host::{Fragment, Host, Output, REPORT_FUNCTIONS, RunError, Script, Secret, TRY_AS_SERVICE_FUNCTION};
 
 /// How long the server may take to write the test object to the bucket.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -71,7 +71,7 @@ impl BucketModel {
             .map(|(name, value)| format!("{name}={}\n", quote(&value)))
             .collect();
         let trial = format!(
-            "set -eu; export LC_ALL=C\n{}{ANSWERS}{S3_FUNCTIONS}{TEST_WRITE_SCRIPT}",
+            "set -eu; export LC_ALL=C\n{}{REPORT_FUNCTIONS}{S3_FUNCTIONS}{TEST_WRITE_SCRIPT}",
             variables.concat()
         );
         let script = Script::new("writing to the bucket for snapshots")

@@ -8,7 +8,7 @@ use crate::etcd::layout::{Layout, ServerPath};
 use crate::etcd::scheduled_snapshots::SnapshotSchedule;
 use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, secret_key_file};
 use crate::etcd::version::Version;
-use crate::host::{ANSWERS, test_shells};
+use crate::host::{REPORT_FUNCTIONS, test_shells};
 
 /// Two servers must not share a snapshot directory, as they could if a network drive is mounted at the same path on all
 /// of them.
@@ -140,7 +140,7 @@ fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
     let trial = [
         settings.as_str(),
         given,
-        ANSWERS,
+        REPORT_FUNCTIONS,
         S3_FUNCTIONS,
         include_str!("try_bucket.sh"),
     ]

@@ -23,8 +23,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::schema::{Attribute, AttributeKind, Type};
-use super::value::Value;
+use crate::plugin::schema::{Attribute, AttributeKind, Type};
+use crate::plugin::value::Value;
 
 /// A Rust type that an attribute may have.
 pub trait DeclaredType {
@@ -87,14 +87,15 @@ macro_rules! attributes {
     (@root $vis:vis $model:ident) => {};
     (@root $vis:vis $model:ident $root:ident) => {
         #[doc = concat!("The attributes of [`", stringify!($model), "`].")]
-        $vis const $root: $crate::plugin::field::Field<$model> = $model::FIELDS;
+        $vis const $root: $crate::config::field::Field<$model> = $model::FIELDS;
     };
 
     (@fields $vis:vis $model:ident $(
         $(#[doc = $doc:literal])* $_decoded:vis $name:ident: $type:ty $([$($flag:ident $(($argument:expr))?),+])?,
     )+) => {
         const _: () = {
-            use $crate::plugin::{declare::DeclaredType, field::Field, schema};
+            use $crate::plugin::schema;
+            use $crate::config::{declare::DeclaredType, field::Field};
 
             impl $model {
                 const FIELDS: Field<Self> = Field::root(|| schema::Attribute::new("", Self::kind()));

@@ -82,7 +82,7 @@ pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
 }
 
 /// Returns named variants of a PEM block as editors and heredocs leave it, such as with CRLF or indentation, for tests.
-#[cfg(test)]
+#[cfg(any(test, feature = "test-inputs"))]
 pub fn whitespace_variants(clean: &str) -> Vec<(&'static str, String)> {
     let each_line = |form: &dyn Fn(&str) -> String| clean.lines().map(form).collect::<String>();
     vec![

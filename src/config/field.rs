@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
-use super::path::Path;
-use super::schema::{Attribute, AttributeKind};
-use super::value::Value;
+use crate::plugin::path::Path;
+use crate::plugin::schema::{Attribute, AttributeKind};
+use crate::plugin::selector::AttributeSelector;
+use crate::plugin::value::Value;
 
 /// The maximum nesting depth of a field. A test checks that no schema needs more.
 pub const MAX_DEPTH: usize = 4;
@@ -140,25 +141,6 @@ impl<T> From<Field<T>> for Path {
     }
 }
 
-impl Path {
-    /// The path of a field of the object at this path.
-    #[must_use]
-    pub fn join<T>(&self, field: Field<T>) -> Self {
-        field
-            .path_names()
-            .iter()
-            .fold(self.clone(), |path, name| path.attribute(name))
-    }
-}
-
-/// Selects an attribute of a value. Outside of unit tests only a [`Field`] does.
-#[diagnostic::on_unimplemented(note = "use a declared field, or `entry` for the key of a map")]
-pub trait AttributeSelector {
-    type Holds;
-    /// The attribute names that lead to the selected attribute, outermost first.
-    fn path_names(&self) -> &[&str];
-}
-
 impl<T> AttributeSelector for Field<T> {
     type Holds = T;
     fn path_names(&self) -> &[&str] {
@@ -166,97 +148,29 @@ impl<T> AttributeSelector for Field<T> {
     }
 }
 
-impl<K: AttributeSelector> AttributeSelector for &K {
-    type Holds = K::Holds;
-    fn path_names(&self) -> &[&str] {
-        K::path_names(self)
-    }
-}
-
-/// Tests spell names as users do. So they fail if a declaration renames an attribute.
+/// Lets unit tests spell attributes as users do, so that they fail if a declaration renames one.
 #[cfg(test)]
-impl AttributeSelector for &str {
-    type Holds = Value;
-    fn path_names(&self) -> &[&str] {
-        std::slice::from_ref(self)
-    }
-}
+mod by_name {
+    use std::collections::BTreeMap;
 
-impl Value {
-    /// Returns the value of an attribute, which may be null or unknown. It is null if an enclosing object is null or
-    /// unknown.
-    pub fn get(&self, field: impl AttributeSelector) -> &Value {
-        self.at_path(field.path_names())
-    }
+    use crate::plugin::selector::{AssignableTo, AttributeSelector};
+    use crate::plugin::value::Value;
 
-    /// Returns an attribute's value as a Rust type. `None` if it is null or unknown. A list or map may still have
-    /// unknown elements.
-    pub fn known<T: ReadableFieldType>(&self, field: impl AttributeSelector<Holds = T>) -> Option<T::Known<'_>> {
-        T::read(self.get(field))
-    }
+    /// The type of an attribute that a test selects by its name.
+    pub struct AnyType;
 
-    /// Sets the attribute. Does nothing if an object around it is null or unknown.
-    pub fn set<K: AttributeSelector>(&mut self, field: K, value: impl AssignableTo<K::Holds>) {
-        let Some((name, around)) = field.path_names().split_last() else {
-            return;
-        };
-        let object = around.iter().try_fold(self, |object, name| match object {
-            Value::Map(entries) => entries.get_mut(*name),
-            _ => None,
-        });
-        if let Some(object) = object {
-            object.set_entry(name, value);
+    impl AttributeSelector<AnyType> for &str {
+        type Holds = AnyType;
+        fn path_names(&self) -> &[&str] {
+            std::slice::from_ref(self)
         }
     }
 
-    /// Builds an object from fields that are chosen at run time. For a fixed set of fields use `object!`.
-    pub fn from_fields<T>(fields: impl IntoIterator<Item = (Field<T>, Value)>) -> Value {
-        let named = fields
-            .into_iter()
-            .map(|(field, value)| (field.as_str().to_owned(), value));
-        Value::Map(named.collect())
-    }
+    impl AssignableTo<AnyType> for &str {}
+    impl AssignableTo<AnyType> for String {}
+    impl AssignableTo<AnyType> for bool {}
+    impl AssignableTo<AnyType> for i64 {}
+    impl AssignableTo<AnyType> for f64 {}
+    impl AssignableTo<AnyType> for Vec<Value> {}
+    impl AssignableTo<AnyType> for BTreeMap<String, Value> {}
 }
-
-/// A type of field that [`Value::known`] reads.
-pub trait ReadableFieldType {
-    /// The Rust type of a known value, borrowed from the [`Value`].
-    type Known<'a>;
-    /// Extracts the Rust value. `None` if the value is null, unknown or of another type.
-    fn read(value: &Value) -> Option<Self::Known<'_>>;
-}
-
-macro_rules! reads {
-    ($($holds:ty => $known:ty, $read:ident;)*) => {$(
-        impl ReadableFieldType for $holds {
-            type Known<'a> = $known;
-            fn read(value: &Value) -> Option<Self::Known<'_>> {
-                value.$read()
-            }
-        }
-    )*};
-}
-
-reads! {
-    String => &'a str, as_str;
-    bool => bool, as_bool;
-    i64 => i64, as_i64;
-    Vec<Value> => &'a [Value], as_list;
-    BTreeMap<String, Value> => &'a BTreeMap<String, Value>, as_map;
-}
-
-/// A type that [`Value::set`] writes to a `Field<T>`. A [`Value`] fits every field, since each may be null or unknown.
-pub trait AssignableTo<T>: Into<Value> {}
-
-impl<T> AssignableTo<T> for Value {}
-impl<T, V: AssignableTo<T>> AssignableTo<T> for Option<V> {}
-
-macro_rules! fits {
-    ($($given:ty => $holds:ty),*) => {$(
-        impl AssignableTo<$holds> for $given {}
-        #[cfg(test)]
-        impl AssignableTo<Value> for $given {}
-    )*};
-}
-
-fits!(&str => String, String => Self, bool => Self, i64 => Self, f64 => Self, Vec<Value> => Self, BTreeMap<String, Value> => Self);
