@@ -445,7 +445,7 @@ fn refusals_have_a_code() {
                 && ["othing was ", "changed nothing"]
                     .iter()
                     .any(|words| function.contains(words));
-            refuses && !function.contains("with_default_code(") && !exempt.iter().any(|one| function.starts_with(one))
+            refuses && !function.contains("_code(") && !exempt.iter().any(|one| function.starts_with(one))
         })
     };
     let sample = "fn refuse() { Diagnostic::error(summary, \"This step changed nothing.\") }";

@@ -179,18 +179,15 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 let summary = format!("The existing cluster {old_name} would be replaced by an empty one");
                 Diagnostic::error(summary, detail).at(CLUSTER.name())
             }
-            SharedRefusal::ResourceAtTwoAddresses {
-                resource_type,
-                name: cluster_name,
-            } => {
+            SharedRefusal::ResourceAtTwoAddresses { resource_type, name } => {
                 let detail = format!(
-                    "The state has {cluster_name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {cluster_name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
+                    "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
+                     that would delete {name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
                      `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
                      apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
                 );
                 Diagnostic::error(
-                    format!("The plan would delete {cluster_name}, which is in the state twice"),
+                    format!("The plan would delete {name}, which is in the state twice"),
                     detail,
                 )
             }
@@ -217,65 +214,47 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
             SharedRefusal::AccessResourceMoved {
-                resource_type: kind,
+                resource_type,
                 description,
             } => {
                 let detail = format!(
                     "The plan deletes {description} and creates it again. Between these two steps, clients would have different permissions. If only the \
                      Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
-                     etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
+                     etcd_{resource_type}.<old>\n    to   = etcd_{resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
                      an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
                 Diagnostic::error(
-                    format!("The address of an etcd_{kind} block changed without a `moved` block"),
+                    format!("The address of an etcd_{resource_type} block changed without a `moved` block"),
                     detail,
                 )
             }
-            SharedRefusal::SshForwardingDisabled { server: cluster_name } => {
+            SharedRefusal::SshForwardingDisabled { server } => {
                 let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
                     `MaxSessions 4` or more. This step changed nothing. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
                     server's sshd_config. Then run the command again.";
-                Diagnostic::error(
-                    format!("etcd on server {cluster_name} could not be reached over SSH"),
-                    detail,
-                )
+                Diagnostic::error(format!("etcd on server {server} could not be reached over SSH"), detail)
             }
-            SharedRefusal::ServerAccessDenied {
-                server: cluster_name,
-                error,
-            } => {
+            SharedRefusal::ServerAccessDenied { server, error } => {
                 let detail = format!(
-                    "The provider has no SSH access to server {cluster_name}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
+                    "The provider has no SSH access to server {server}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
                      the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
                      server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
                      this command."
                 );
-                Diagnostic::error(format!("No access to server {cluster_name}"), detail).at(SERVER.ssh())
+                Diagnostic::error(format!("No access to server {server}"), detail).at(SERVER.ssh())
             }
-            SharedRefusal::UnreachableServersKeepQuorum {
-                cluster: cluster_resource_type,
-                servers,
-            } => {
+            SharedRefusal::UnreachableServersKeepQuorum { cluster, servers } => {
                 let detail = format!(
                     "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
                      This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
                      ETCD_ALLOW_UNREACHABLE=true.",
                     servers.join(", ")
                 );
-                Diagnostic::error(
-                    format!("The destroy would leave the cluster {cluster_resource_type} running"),
-                    detail,
-                )
+                Diagnostic::error(format!("The destroy would leave the cluster {cluster} running"), detail)
             }
-            SharedRefusal::ClusterUnreachable {
-                cluster: cluster_resource_type,
-                errors,
-            } => {
-                let each: Vec<String> = errors
-                    .iter()
-                    .map(|(cluster_name, why)| format!("{cluster_name}: {why}"))
-                    .collect();
+            SharedRefusal::ClusterUnreachable { cluster, errors } => {
+                let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
                 let detail = format!(
                     "The provider can't check the state of the cluster. This step changed nothing.\n\nIf all servers have new addresses or new `ssh` settings, \
                      such as another port, and the configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only those in the \
@@ -286,7 +265,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      run the command again.",
                     each.join("\n")
                 );
-                let summary = format!("No server of the cluster {cluster_resource_type} could be reached");
+                let summary = format!("No server of the cluster {cluster} could be reached");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers())
             }
         };

@@ -190,7 +190,7 @@ impl SshConfig {
     }
 
     fn check_paths_and_key(&self) -> Result<(), SshConfigError> {
-        for (attribute, environment_variable, path) in [
+        for (name, environment_variable, path) in [
             (
                 SSH.private_key_file(),
                 "ETCD_SSH_PRIVATE_KEY_FILE",
@@ -204,9 +204,9 @@ impl SshConfig {
             (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
         ] {
             if path.as_deref().is_some_and(input::resembles_file_contents) {
-                let attribute = Box::new(attribute);
+                let name = Box::new(name);
                 return Err(SshConfigError::ContentsInsteadOfPath {
-                    attribute,
+                    attribute: name,
                     environment_variable,
                 });
             }

@@ -220,7 +220,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 healthy_voters,
                 unreachable_voters,
                 down_members_text,
-                advice: way_out,
+                advice,
             } => {
                 let needed = quorum(voters);
                 let (has, effect) = match unreachable_voters >= needed {
@@ -232,7 +232,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "{healthy_voters} of its {voters} members are healthy, and a quorum needs {needed}. {effect}. These members are \
-                     not healthy:{down_members_text}\n\n{way_out}"
+                     not healthy:{down_members_text}\n\n{advice}"
                 );
                 let summary = format!(
                     "The {} {cluster_name} {has} no quorum at the time of this plan",
@@ -285,9 +285,9 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 server,
                 expiry_by_purpose,
             } => {
-                let lines = expiry_by_purpose.iter().map(|(purpose, expiry)| {
-                    let expiry = expiry.format(&Rfc3339).unwrap_or_default();
-                    format!("\n  its certificate for {purpose}: {expiry}")
+                let lines = expiry_by_purpose.iter().map(|(purpose, end)| {
+                    let end = end.format(&Rfc3339).unwrap_or_default();
+                    format!("\n  its certificate for {purpose}: {end}")
                 });
                 let detail = format!(
                     "The member on server {server} has expired certificates, and other members may have too:{}\n\nUntil the certificates are \
@@ -345,11 +345,11 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             SharedWarning::NotDeletedFromOtherCluster {
-                resource_description: member_noun,
+                resource_description,
                 servers,
             } => {
                 let detail = format!(
-                    "{member_noun} was only removed from the state, and this step changed nothing on these servers: {}. They have a different cluster token than \
+                    "{resource_description} was only removed from the state, and this step changed nothing on these servers: {}. They have a different cluster token than \
                      the state, as after a recovery or a restore, so this state may be older than the cluster. To change or destroy the cluster that \
                      runs there, use its newest state, or import it.",
                     servers.join(", ")
@@ -386,11 +386,11 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::BootstrappedWithoutEarlierData {
                 distribution,
                 cluster,
-                moved_aside_by_server,
+                moved_aside_by_server: aside,
             } => {
-                let places = moved_aside_by_server.iter().map(|(server, moved_aside_by_server)| {
-                    format!("on server {server}: {}", moved_aside_by_server.join(", "))
-                });
+                let places = aside
+                    .iter()
+                    .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
                 let previous = match distribution {
                     Distribution::Etcd => "a previous cluster of this name",
                     Distribution::K3s => "a previous k3s",
@@ -419,33 +419,33 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
             SharedWarning::ServerNotObserved {
-                server: cluster_name,
-                consequence: member_noun,
+                server,
+                consequence,
                 error,
             } => {
-                let summary = format!("The state of server {cluster_name} could not be read");
-                Diagnostic::warning(code, summary, format!("{member_noun} {error}"))
-                    .at(CLUSTER.servers().entry_path(cluster_name))
+                let summary = format!("The state of server {server} could not be read");
+                Diagnostic::warning(code, summary, format!("{consequence} {error}"))
+                    .at(CLUSTER.servers().entry_path(server))
             }
             SharedWarning::ServerUnreachable {
-                server: cluster_name,
-                consequence: member_noun,
+                server,
+                consequence,
                 error,
             } => {
                 let detail = format!(
-                    "{error}. {member_noun} A refresh uses the addresses in the state. If the configuration has different addresses or `ssh` settings, \
+                    "{error}. {consequence} A refresh uses the addresses in the state. If the configuration has different addresses or `ssh` settings, \
                      the apply uses the new ones."
                 );
-                Diagnostic::warning(code, format!("Server {cluster_name} can't be reached"), detail).at(SERVER.ssh())
+                Diagnostic::warning(code, format!("Server {server} can't be reached"), detail).at(SERVER.ssh())
             }
             SharedWarning::ServerClockFarOff {
                 server,
-                clock_description: member_noun,
+                clock_description,
             } => {
                 let summary = format!("The clock of server {server} is far off");
                 let detail = format!(
                     "An apply changes the member on this server only if the member still responds. The cause of this warning is \
-                    that {member_noun}."
+                    that {clock_description}."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
@@ -475,7 +475,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
             }
             SharedWarning::CaExpired {
                 subject,
-                role: distribution,
+                role,
                 expiry,
                 attribute_path,
                 is_user_supplied,
@@ -494,7 +494,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     false => "",
                 };
                 let detail = format!(
-                    "The {distribution} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
+                    "The {role} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
                      ones. {way}{restart}"
                 );
                 let severity = if is_user_supplied {
@@ -507,20 +507,20 @@ impl From<SharedWarning<'_>> for Diagnostic {
             }
             SharedWarning::CaExpiresSoon {
                 subject,
-                role: distribution,
+                role,
                 expiry,
                 attribute_path,
                 is_user_supplied,
                 days_left,
             } => {
-                let member_noun = match is_user_supplied {
+                let what = match is_user_supplied {
                     true => format!(
                         "Put the certificate of a new CA into {attribute_path}. Append its private key to the key of the old CA, one PEM block after the other"
                     ),
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {distribution} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {member_noun}, and apply \
+                    "The {role} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {what}, and apply \
                      three times. The first and the third apply each do a rolling restart of the members."
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
@@ -555,11 +555,11 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::BastionRelayMayChange {
                 outbound_only_server,
                 relay,
-                advice: way,
+                advice,
             } => {
                 let detail = format!(
                     "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay}, and {relay} may be a new machine \
-                     after this apply. A new machine has no link, so the apply would wait for {outbound_only_server} until it times out. {way}."
+                     after this apply. A new machine has no link, so the apply would wait for {outbound_only_server} until it times out. {advice}."
                 );
                 Diagnostic::warning(
                     code,

@@ -76,10 +76,10 @@ fn name_recording_verifier(ca_pem: &str, name_check: NameRecorder) -> Option<Cus
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    let webpki_verifier = webpki_verifier.build().ok()?;
+    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+    let usual = usual.build().ok()?;
     Some(CustomNameVerifier {
-        webpki_verifier,
+        webpki_verifier: usual,
         name_check,
     })
 }

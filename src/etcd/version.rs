@@ -71,18 +71,15 @@ impl fmt::Display for VersionWarning {
             ),
             Self::BelowSecurePatchLevel {
                 version,
-                first_secure_version,
+                first_secure_version: floor,
             } => {
                 write!(
                     f,
                     "etcd {version} lets anyone who reaches a peer port hold connections open in the TLS handshake \
                      (GHSA-6vch-q96h-7gc3); "
                 )?;
-                match first_secure_version {
-                    Some(first_secure_version) => write!(
-                        f,
-                        "use {first_secure_version} or later for peers that are reached over the internet"
-                    ),
+                match floor {
+                    Some(floor) => write!(f, "use {floor} or later for peers that are reached over the internet"),
                     None => {
                         f.write_str("use 3.5.33, 3.6.14, 3.7.1 or later for peers that are reached over the internet")
                     }
@@ -213,21 +210,18 @@ impl Version {
         if self.is_newer_than_known() {
             return Some(VersionWarning::NewerThanKnown { version });
         }
-        let first_secure_version = match self.minor() {
+        let floor = match self.minor() {
             MinorVersion::V3_4 => None,
             MinorVersion::V3_5 => Some(Self(semver::Version::new(3, 5, 33))),
             MinorVersion::V3_6 => Some(Self(semver::Version::new(3, 6, 14))),
             MinorVersion::V3_7 => Some(Self(semver::Version::new(3, 7, 1))),
         };
-        if first_secure_version
-            .as_ref()
-            .is_some_and(|first_secure_version| self >= first_secure_version)
-        {
+        if floor.as_ref().is_some_and(|floor| self >= floor) {
             return None;
         }
         Some(VersionWarning::BelowSecurePatchLevel {
             version,
-            first_secure_version,
+            first_secure_version: floor,
         })
     }
 
@@ -246,10 +240,13 @@ impl Version {
         let (from, to) = (self.clone(), to.clone());
         if (to_line.0, to_line.1 + 1) == from_line {
             return match to.classify_change_to(&from) {
-                Err(VersionRefusal::SourceTooOld { min_source_version, .. }) => Err(VersionRefusal::TargetTooOld {
+                Err(VersionRefusal::SourceTooOld {
+                    min_source_version: floor,
+                    ..
+                }) => Err(VersionRefusal::TargetTooOld {
                     from,
                     to,
-                    min_target_version: min_source_version,
+                    min_target_version: floor,
                 }),
                 _ => Ok(VersionChange::PreviousMinor),
             };
@@ -262,17 +259,17 @@ impl Version {
             return Err(VersionRefusal::SkipsMinor { from, to, next_minor });
         }
         // 3.5.26: the first that repairs a membership which 3.6 refuses to read; 3.6.11 likewise for 3.7.
-        let min_source_version = match to_line {
+        let floor = match to_line {
             (3, 6) => semver::Version::new(3, 5, 26),
             (3, 7) => semver::Version::new(3, 6, 11),
             _ => return Ok(VersionChange::NextMinor),
         };
-        if self.0 < min_source_version {
-            let min_source_version = Self(min_source_version);
+        if self.0 < floor {
+            let floor = Self(floor);
             return Err(VersionRefusal::SourceTooOld {
                 from,
                 to,
-                min_source_version,
+                min_source_version: floor,
             });
         }
         Ok(VersionChange::NextMinor)

@@ -147,11 +147,11 @@ impl ValueBuilder {
                 Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
                 Event::Alias(anchor) => {
                     // An alias inside its own anchor would expand forever.
-                    let Some(AnchoredValue { value, cost }) = self.anchors.get(&anchor) else {
+                    let Some(AnchoredValue { value, cost: size }) = self.anchors.get(&anchor) else {
                         return Err(YamlError::AliasesExpandTooMuch);
                     };
-                    let (value, cost) = (value.clone(), *cost);
-                    self.spend_budget(1 + cost)?;
+                    let (value, size) = (value.clone(), *size);
+                    self.spend_budget(1 + size)?;
                     match value {
                         Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
                         _ if self.expects_key() => return Err(YamlError::KeyIsNotAString),

@@ -117,13 +117,13 @@ pub(crate) fn add_observe_steps(script: Script, topology: &Topology, traffic: Li
 }
 
 /// The warnings for a server with stopped link services, or with keys that are due for rotation.
-pub(crate) fn drift_warnings(server: &str, stopped_services: &[String], keys_due: bool) -> Vec<Diagnostic> {
-    let stopped_services = (!stopped_services.is_empty()).then_some(SharedWarning::LinkServicesStopped {
+pub(crate) fn drift_warnings(server: &str, stopped: &[String], keys_due: bool) -> Vec<Diagnostic> {
+    let stopped = (!stopped.is_empty()).then_some(SharedWarning::LinkServicesStopped {
         server,
-        stopped_services,
+        stopped_services: stopped,
     });
     let due = keys_due.then_some(SharedWarning::LinkKeysDueForRotation { server });
-    stopped_services.into_iter().chain(due).map(Diagnostic::from).collect()
+    stopped.into_iter().chain(due).map(Diagnostic::from).collect()
 }
 
 /// The names of the link services that a server should have.

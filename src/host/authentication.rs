@@ -203,11 +203,9 @@ fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<
                 presented_key,
             })
         }
-        HostKeyCheckResult::Revoked {
-            revoking_line: expected_key_origin,
-        } => Err(ConnectError::HostKeyRevoked {
+        HostKeyCheckResult::Revoked { revoking_line } => Err(ConnectError::HostKeyRevoked {
             server,
-            revoking_line: expected_key_origin,
+            revoking_line,
             presented_key,
         }),
     }
@@ -264,7 +262,7 @@ fn authenticate(
     target: &Target,
     broken: impl FnOnce(TransportError) -> ConnectError,
 ) -> Result<(), ConnectError> {
-    let (mut failed_attempts, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
+    let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
     let mut refused_keys = Vec::new();
     let offer = |credential: &Credential| {
         let attempts = session.try_credential(&target.user, credential, &refused_keys);
@@ -282,9 +280,9 @@ fn authenticate(
         match attempt {
             AuthOutcome::LoggedIn => return Ok(()),
             AuthOutcome::KeyKnownButInsufficient(key) => known.push(key),
-            AuthOutcome::Refused(why) | AuthOutcome::UnusableCredential(why) => failed_attempts.push(why),
+            AuthOutcome::Refused(why) | AuthOutcome::UnusableCredential(why) => tried.push(why),
             AuthOutcome::DisconnectedAtKey(key) => {
-                failed_attempts.push(format!(
+                tried.push(format!(
                     "{key}: the server closed the connection, so no further key was offered"
                 ));
                 asked += 1;
@@ -292,7 +290,7 @@ fn authenticate(
             }
             // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
             AuthOutcome::TransportFailed(TransportError::ConnectionBroken(why)) if asked > 1 => {
-                failed_attempts.push(format!("then the connection was closed ({why})"));
+                tried.push(format!("then the connection was closed ({why})"));
                 break;
             }
             AuthOutcome::TransportFailed(fault) => return Err(broken(fault)),
@@ -307,7 +305,7 @@ fn authenticate(
         true => "accepted, but the server asks for a second method",
         false => "refused by the server",
     };
-    failed_attempts.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
+    tried.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
     let server_methods = match methods {
         RemainingAuthMethods::NotNeeded => return Ok(()),
         RemainingAuthMethods::Listed(names) if names.is_empty() => "nothing".to_owned(),
@@ -325,19 +323,19 @@ fn authenticate(
     if wants_more && !known.is_empty() && !has_password {
         let detail = format!(
             "authentication failed. Tried: {}. The server accepts: {server_methods}. Set `password` in `ssh` too",
-            failed_attempts.join("; ")
+            tried.join("; ")
         );
         return Err(ConnectError::Misconfigured { server, detail });
     }
     Err(match asked > 0 {
         true => ConnectError::Authentication {
             server,
-            failed_attempts,
+            failed_attempts: tried,
             server_methods,
         },
         false => ConnectError::NoUsableCredentials {
             server,
-            credential_errors: failed_attempts,
+            credential_errors: tried,
             server_methods,
         },
     })

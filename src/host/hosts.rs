@@ -118,12 +118,12 @@ impl Hosts {
         options: ConnectOptions,
         role: ConnectionRole,
     ) -> Result<Host, ConnectError> {
-        let pool_entry = self.entry_for(target);
+        let slot = self.entry_for(target);
         let deadline = Instant::now() + options.timeout;
         let server = target.to_string();
         let work = async {
             connect_with_retries(&server, deadline, options.retry, |until| {
-                self.reuse_or_connect(target, &pool_entry, until, role)
+                self.reuse_or_connect(target, &slot, until, role)
             })
             .await
         };
@@ -132,7 +132,7 @@ impl Hosts {
             () = self.cancelled.cancelled() => return Err(ConnectError::Cancelled { server: target.to_string() }),
             connected = work => connected?,
         };
-        let presented_key = pool_entry
+        let shown = slot
             .first_host_key
             .get()
             .cloned()
@@ -141,18 +141,14 @@ impl Hosts {
                 step: "connecting",
                 detail: "no host key".to_owned(),
             })?;
-        let bastion_presented_key = target
-            .bastion
-            .as_deref()
-            .map(|bastion_presented_key| self.entry_for(bastion_presented_key));
-        let bastion_presented_key =
-            bastion_presented_key.and_then(|pool_entry| pool_entry.first_host_key.get().cloned());
+        let bastion = target.bastion.as_deref().map(|bastion| self.entry_for(bastion));
+        let bastion = bastion.and_then(|slot| slot.first_host_key.get().cloned());
         Ok(Host {
             target: Arc::new(target.clone()),
-            pool_entry,
+            pool_entry: slot,
             pool: self.clone(),
-            presented_key,
-            bastion_presented_key,
+            presented_key: shown,
+            bastion_presented_key: bastion,
             deadline: None,
         })
     }
@@ -308,11 +304,11 @@ impl Host {
                 format!("{address}:{port}")
             }
         };
-        let refusal = |detail: String, is_forwarding_prohibited| TunnelError::Refused {
+        let refusal = |detail: String, prohibited| TunnelError::Refused {
             server: server(),
             address: named(),
             detail,
-            is_forwarding_prohibited,
+            is_forwarding_prohibited: prohibited,
         };
         let refused = |detail| refusal(detail, false);
         let carried = || async {

@@ -193,8 +193,8 @@ impl<'a> BlockEntry<'a> {
     }
 
     fn parse(text: &'a str) -> Option<Self> {
-        let (entry, dns_name) = match text.split_once(" # ") {
-            Some((entry, dns_name)) => (entry, Some(dns_name.trim())),
+        let (entry, name) = match text.split_once(" # ") {
+            Some((entry, name)) => (entry, Some(name.trim())),
             None => (text, None),
         };
         let mut words = entry.split_whitespace();
@@ -202,7 +202,7 @@ impl<'a> BlockEntry<'a> {
         Some(Self {
             address,
             member_host_name,
-            dns_name,
+            dns_name: name,
         })
     }
 

@@ -115,9 +115,9 @@ impl Entry {
         } else {
             (None, line)
         };
-        let (hosts, key) = rest.split_once(blank).unwrap_or((rest, ""));
-        let hosts = EntryHosts::parse(hosts);
-        let unreadable = matches!(hosts, EntryHosts::Unreadable);
+        let (names, key) = rest.split_once(blank).unwrap_or((rest, ""));
+        let names = EntryHosts::parse(names);
+        let unreadable = matches!(names, EntryHosts::Unreadable);
         let kind = match (marker, HostKey::from_line(key)) {
             (Some("@cert-authority"), Some(key)) if !unreadable => EntryKind::CaKey(key),
             (Some("@cert-authority"), _) => EntryKind::Unusable("its CA key or its host names can't be read"),
@@ -128,7 +128,11 @@ impl Entry {
             (None, Some(key)) => EntryKind::TrustedKey(key),
             (None, None) => EntryKind::Unusable("its key can't be read"),
         };
-        Some(Self { origin, hosts, kind })
+        Some(Self {
+            origin,
+            hosts: names,
+            kind,
+        })
     }
 
     /// Whether this entry applies to the host `name`, which has the form that [`lookup_name`] returns.

@@ -132,7 +132,7 @@ impl dyn Store {
             return Ok(PruneResult::default());
         };
         let now = clock::now();
-        let (kept_from_earlier_cluster, listed): (Vec<ListedSnapshot>, Vec<ListedSnapshot>) = self
+        let (earlier, listed): (Vec<ListedSnapshot>, Vec<ListedSnapshot>) = self
             .list_snapshots(folder, cluster, now)
             .await?
             .into_iter()
@@ -148,10 +148,10 @@ impl dyn Store {
                 deleted_paths.push(file);
             }
         }
-        let kept_from_earlier_cluster = kept_from_earlier_cluster.len();
+        let earlier = earlier.len();
         Ok(PruneResult {
             deleted_paths,
-            kept_from_earlier_cluster,
+            kept_from_earlier_cluster: earlier,
         })
     }
 }

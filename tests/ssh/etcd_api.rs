@@ -253,7 +253,7 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
         .await
         .expect_err("another name");
     assert!(
-        matches!(&error, ApiError::Tls { reason, .. } if reason.contains("b1.main.test") || reason.contains("name")),
+        matches!(&error, ApiError::Tls { reason: why, .. } if why.contains("b1.main.test") || why.contains("name")),
         "{error:?}"
     );
 

@@ -23,7 +23,7 @@ async fn host_keys_are_checked_under_each_policy() {
     };
     let error = connect(&target).await.expect_err("unknown");
     assert!(
-        matches!(&error, ConnectError::HostKeyUnknown { presented_key, .. } if presented_key.fingerprint() == server.fingerprint("ed25519")),
+        matches!(&error, ConnectError::HostKeyUnknown { presented_key: observed, .. } if observed.fingerprint() == server.fingerprint("ed25519")),
         "{error}"
     );
     target.host_key_policy = HostKeyPolicy::AcceptNew {
@@ -56,7 +56,7 @@ async fn host_keys_are_checked_under_each_policy() {
             .await
             .expect_err("changed");
         assert!(
-            matches!(&error, ConnectError::HostKeyChanged { presented_key, .. } if error.to_string().contains(&presented_key.fingerprint())),
+            matches!(&error, ConnectError::HostKeyChanged { presented_key: observed, .. } if error.to_string().contains(&observed.fingerprint())),
             "{error}"
         );
         assert!(started.elapsed() < Duration::from_secs(15));

@@ -156,7 +156,7 @@ async fn uploads_are_installed_and_their_failures_reported() {
     };
     let error = host.upload(&wrong).await.expect_err("other bytes");
     assert!(
-        matches!(&error, UploadError::ChecksumMismatch { actual, .. } if *actual == upload.sha256),
+        matches!(&error, UploadError::ChecksumMismatch { actual: observed, .. } if *observed == upload.sha256),
         "{error}"
     );
     assert!(std::fs::read(&upload.remote_path).expect("still there") == bytes);

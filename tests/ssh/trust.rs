@@ -47,7 +47,7 @@ async fn a_revoked_key_is_never_accepted() {
             let target = with_host_key_policy(&server.target(), known_hosts.clone(), pinned, accept_new);
             let error = connect(&target).await.expect_err(lines);
             assert!(
-                matches!(&error, ConnectError::HostKeyRevoked { revoking_line, .. } if revoking_line.contains("known_hosts:")),
+                matches!(&error, ConnectError::HostKeyRevoked { revoking_line: known_from, .. } if known_from.contains("known_hosts:")),
                 "{lines}: {error}"
             );
         }

@@ -107,7 +107,7 @@ pub fn plan_resource(connections: &Connections, kind: &str, request: PlanRequest
 /// plan can't detect that, the create of a key does.
 fn detect_duplicate_block(
     connections: &Connections,
-    (kind, entity): (&str, &AccessEntity),
+    (kind, resource): (&str, &AccessEntity),
     planned: &Value,
 ) -> Option<Diagnostic> {
     if name_or_key(planned).is_unknown() || !terraform_command::plans_each_block_once() {
@@ -116,13 +116,13 @@ fn detect_duplicate_block(
     if connections
         .session(&cluster_identifier(planned)?)
         .plans
-        .declare_entity(entity.claim_key())
+        .declare_entity(resource.claim_key())
     {
         return None;
     }
     let Some(key) = planned.known(KEY.key()) else {
-        let entity = entity.to_string();
-        return Some(AccessWarning::DeclaredTwice { kind, entity }.into());
+        let resource = resource.to_string();
+        return Some(AccessWarning::DeclaredTwice { kind, entity: resource }.into());
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
     Some(super::responses::error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
@@ -150,17 +150,17 @@ fn cluster_identifier(block: &Value) -> Option<String> {
 /// delete in between would shut clients out, or let everyone in.
 fn refuse_moved_block(
     connections: &Connections,
-    (resource_type, description): (&str, &AccessEntity),
+    (resource_type, resource): (&str, &AccessEntity),
     is_delete: bool,
     own: Option<&TerraformObjectId>,
 ) -> Diagnostics {
-    if !description.record_plan_and_detect_move(connections, is_delete, own) {
+    if !resource.record_plan_and_detect_move(connections, is_delete, own) {
         return Diagnostics::new();
     }
-    let description = description.to_string();
+    let resource = resource.to_string();
     Diagnostic::from(SharedRefusal::AccessResourceMoved {
         resource_type,
-        description,
+        description: resource,
     })
     .into()
 }

@@ -66,19 +66,19 @@ impl Restart {
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
             invocation.deadline = tokio::time::Instant::now() + DEFAULT_TIMEOUT_WITH_REBOOTS;
         }
-        let rebooter = is_set(RESTART.reboot()).then(|| Rebooter {
+        let reboots = is_set(RESTART.reboot()).then(|| Rebooter {
             invocation: &invocation,
             allows_shared_machines: is_set(RESTART.allow_shared_machines()),
         });
-        if let Some(rebooter) = &rebooter {
-            rebooter
+        if let Some(reboots) = &reboots {
+            reboots
                 .check_all_may_reboot(&invocation.selected_servers(config))
                 .await?;
         }
         let members = invocation.connect_to_members(progress).await?;
         let backend = RestartBackend {
             members: &members,
-            rebooter,
+            rebooter: reboots,
         };
         let restarted = rolling_restart(
             &backend,

@@ -31,9 +31,8 @@ pub fn validate(config: &Value) -> Diagnostics {
         text.strip_suffix('m')
             .is_some_and(|number| number.trim().parse::<u32>().is_ok())
     };
-    if let Some(text) = config.known(CERTIFICATE.lifetime()).filter(is_bare) {
-        diagnostics
-            .push(Diagnostic::from(SharedWarning::LifetimeInMinutes { lifetime: text }).at(CERTIFICATE.lifetime()));
+    if let Some(lifetime) = config.known(CERTIFICATE.lifetime()).filter(is_bare) {
+        diagnostics.push(Diagnostic::from(SharedWarning::LifetimeInMinutes { lifetime }).at(CERTIFICATE.lifetime()));
     }
     if let (Ok(Some(before)), Ok(lifetime)) = (
         parse_duration_attribute(config, CERTIFICATE.renew_before()),

@@ -27,16 +27,16 @@ fn cluster_server_names(member: &Value) -> BTreeSet<&String> {
 }
 
 /// Returns the prior and the planned number of servers in the cluster of an `etcd_member` or an `etcd_k3s_server`.
-pub(crate) fn cluster_size(prior: &Value, planned_servers: &Value) -> ClusterSize {
-    let planned_servers = cluster_server_names(planned_servers).len();
+pub(crate) fn cluster_size(prior: &Value, planned: &Value) -> ClusterSize {
+    let planned = cluster_server_names(planned).len();
     let prior_servers = if prior.is_null() {
-        planned_servers
+        planned
     } else {
         cluster_server_names(prior).len()
     };
     ClusterSize {
         prior_servers,
-        planned_servers,
+        planned_servers: planned,
     }
 }
 

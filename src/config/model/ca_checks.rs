@@ -129,7 +129,7 @@ fn error_as_sentence(error: &CertificateError) -> String {
 /// Checks that the certificate `first` is a CA, has not expired and does not expire soon. `given` means that the user
 /// supplied it, and `runs` that the cluster already uses it.
 fn check_ca_validity(
-    role: Field<CaModel>,
+    kind: Field<CaModel>,
     first: &CertificateInfo,
     (is_user_supplied, is_in_use): (bool, bool),
     now: OffsetDateTime,
@@ -145,11 +145,11 @@ fn check_ca_validity(
             .at(attribute_path.clone())
             .into();
     }
-    let role = role.to_string();
+    let kind = kind.to_string();
     if first.not_after <= now {
         return Diagnostic::from(SharedWarning::CaExpired {
             subject,
-            role,
+            role: kind,
             expiry,
             attribute_path,
             is_user_supplied,
@@ -161,7 +161,7 @@ fn check_ca_validity(
         let days_left = (first.not_after - now).whole_days();
         return Diagnostic::from(SharedWarning::CaExpiresSoon {
             subject,
-            role,
+            role: kind,
             expiry,
             attribute_path,
             is_user_supplied,
@@ -209,17 +209,17 @@ fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo]
 /// send that one along.
 fn warn_of_unknown_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     // The chain would have two intermediates: the unknown CA and the client CA.
-    let leads_far = |peer_ca: &&CertificateInfo| peer_ca.path_length.is_none_or(|between| between >= 2);
-    let possible = clients.iter().find_map(|client_ca| {
-        if client_ca.was_signed_by(client_ca) || clients.iter().any(|other| client_ca.was_signed_by(other)) {
+    let leads_far = |peer: &&CertificateInfo| peer.path_length.is_none_or(|between| between >= 2);
+    let possible = clients.iter().find_map(|client| {
+        if client.was_signed_by(client) || clients.iter().any(|other| client.was_signed_by(other)) {
             return None;
         }
         // If both have the same issuer, that issuer is above the peer CA, not below it.
-        let peer_ca = peers
+        let peer = peers
             .iter()
             .filter(leads_far)
-            .find(|peer_ca| peer_ca.issuer != client_ca.issuer)?;
-        Some((client_ca, peer_ca))
+            .find(|peer| peer.issuer != client.issuer)?;
+        Some((client, peer))
     });
     let Some((client_ca, peer_ca)) = possible else {
         return Diagnostics::new();

@@ -144,13 +144,13 @@ impl SshConfig {
             return Err(wrong("ssh.agent", agent, problem));
         }
         if agent {
-            let allowed_keys = self
+            let only = self
                 .identities_only
                 .or(reported.map(|reported| reported.identities_only));
-            let allowed_keys = allowed_keys
+            let only = only
                 .unwrap_or(agents || (locked && all_named && self.agent.is_none()))
                 .then(|| named.clone());
-            match allowed_keys {
+            match only {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && reported.is_some() && self.identities_only.is_none() => {}
                 Some(none) if none.is_empty() => {
@@ -158,12 +158,12 @@ impl SshConfig {
                         or a key with its .pub file next to it";
                     return Err(wrong("ssh.identities_only", true, problem));
                 }
-                allowed_keys => {
+                only => {
                     let preferred_keys = certificates.into_iter().chain(named).collect();
                     credentials.push(Credential::Agent {
                         socket,
                         preferred_keys,
-                        allowed_keys,
+                        allowed_keys: only,
                     });
                 }
             }

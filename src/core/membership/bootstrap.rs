@@ -524,12 +524,12 @@ mod tests {
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-        let cluster_token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
+        let token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
         let any = any::<bool>;
-        let contents = (cluster_token, any(), any(), any(), any()).prop_map(
-            |(cluster_token, has_bootstrap_permit, data, bootstrapped, port)| {
+        let contents =
+            (token, any(), any(), any(), any()).prop_map(|(token, has_bootstrap_permit, data, bootstrapped, port)| {
                 ObservedServer::Reachable(ServerContents {
-                    cluster_token,
+                    cluster_token: token,
                     has_bootstrap_permit,
                     member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
                     initial_members: bootstrapped.then(|| BTreeSet::from(["s0".to_owned(), "s1".to_owned()])),
@@ -541,8 +541,7 @@ mod tests {
                     },
                     ..ServerContents::default()
                 })
-            },
-        );
+            });
         prop_oneof![1 => Just(ObservedServer::Unreachable("gone".to_owned())), 6 => contents]
     }
 

@@ -98,13 +98,13 @@ mod tests {
 
     #[test]
     fn successors_rank_by_progress_then_preference_then_latency() {
-        let chosen = |preference: LeaderPreference, applied_index| {
-            let both = [(1, "b", applied_index), (2, "c", 9000)];
+        let chosen = |preference: LeaderPreference, applied| {
+            let both = [(1, "b", applied), (2, "c", 9000)];
             preference.choose_successor(
-                both.map(|(id, server, applied_index)| LeaderCandidate {
+                both.map(|(id, server, applied)| LeaderCandidate {
                     id,
                     server,
-                    applied_index,
+                    applied_index: applied,
                 })
                 .into(),
             )

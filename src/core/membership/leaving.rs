@@ -431,22 +431,22 @@ mod tests {
 
     #[test]
     fn an_interrupted_teardown_continues_and_touches_no_data() {
-        let (leaving, servers_without_member) = (name_set(&["s1", "s2"]), name_set(&["s0"]));
+        let (leaving, gone) = (name_set(&["s1", "s2"]), name_set(&["s0"]));
         let no_servers = BTreeSet::new();
         let members = voters_with_health(&[false, true, true]);
-        let decided = |servers_without_member| {
+        let decided = |gone| {
             let run = PlannedMembership {
                 cluster_stays: false,
                 leaving_servers: &leaving,
                 incoming_servers: &no_servers,
-                servers_without_member,
+                servers_without_member: gone,
                 teardown_has_begun: false,
             };
             decide_leave("s1", DeleteReason::PermanentRemoval, &run, Some(&members), true)
         };
         assert_eq!(decided(&no_servers), quorum_refusal(1));
         // s0 may as well have lost its data, and be desired.
-        assert_eq!(decided(&servers_without_member), LeaveDecision::StopAndKeepData);
+        assert_eq!(decided(&gone), LeaveDecision::StopAndKeepData);
     }
 
     #[test]

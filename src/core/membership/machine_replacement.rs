@@ -47,12 +47,12 @@ pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &Unava
     let (mut replaced_servers, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
     for (name, machine) in machines {
         let empty = absent.without_data.contains(name);
-        let servers_with_member_down = absent.with_member_down.contains(name);
-        certain += usize::from(empty || servers_with_member_down || *machine == MachinePlan::Replaced);
+        let down = absent.with_member_down.contains(name);
+        certain += usize::from(empty || down || *machine == MachinePlan::Replaced);
         match machine {
             // A machine without data takes no vote with it.
             MachinePlan::Replaced | MachinePlan::MayBeReplaced if !empty => replaced_servers.push(name.clone()),
-            MachinePlan::Stays if !empty && !servers_with_member_down && !absent.unreachable.contains(name) => {}
+            MachinePlan::Stays if !empty && !down && !absent.unreachable.contains(name) => {}
             _ => others.push(name.clone()),
         }
     }

@@ -66,9 +66,9 @@ pub enum MaintenanceRefusal {
 impl fmt::Display for MaintenanceRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unresponsive(server) => write!(
+            Self::Unresponsive(name) => write!(
                 f,
-                "the member on {server} does not answer, or has no leader. Bring that member back, and run this action again"
+                "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"
             ),
             Self::WouldLoseQuorum {
                 server,

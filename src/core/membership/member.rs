@@ -333,7 +333,7 @@ fn next_step_for_stopped_member(observed: &ObservedMember, memory: &RunMemory, d
     );
     let unfit = observed
         .last_minor_version
-        .filter(|last_minor| (desired_minor < *last_minor && !goes_back) || desired_minor > last_minor + 1);
+        .filter(|last| (desired_minor < *last && !goes_back) || desired_minor > last + 1);
     match (memory.cluster, unfit) {
         (None, _) => Step::ObserveCluster,
         // Two processes would have one ID, and vote twice.
@@ -430,9 +430,9 @@ pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember
     let ClusterWithLeader {
         own_status,
         other_voters,
-        healthy_other_voters,
+        healthy_other_voters: healthy,
         this_member_leads,
-        minor_version_range,
+        minor_version_range: minors,
         has_abandoned_voter,
         ..
     } = match memory.cluster {
@@ -444,9 +444,7 @@ pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember
         Some(ObservedCluster::NoQuorum) => return Some(Step::Refuse(MemberRefusal::NoQuorum)),
         Some(ObservedCluster::HasLeader(live_cluster)) => live_cluster,
     };
-    if let Some(other_minor) = minor_version_range
-        .and_then(|minor_version_range| incompatible_minor_version(desired.minor_version, minor_version_range))
-    {
+    if let Some(other_minor) = minors.and_then(|minors| incompatible_minor_version(desired.minor_version, minors)) {
         let desired_minor = desired.minor_version;
         return Some(Step::Refuse(MemberRefusal::VersionSkew {
             desired_minor,
@@ -459,19 +457,16 @@ pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember
         MemberListStatus::Voter => {}
     }
     // All the others, and this one while it runs.
-    if has_abandoned_voter && healthy_other_voters + 1 >= quorum(other_voters) {
+    if has_abandoned_voter && healthy + 1 >= quorum(other_voters) {
         return Some(Step::RemoveLeftoverMember);
     }
     let voters = other_voters + 1;
-    if !voter_may_pause(voters, healthy_other_voters) {
-        return Some(Step::Refuse(MemberRefusal::RestartWouldLoseQuorum {
-            voters,
-            healthy: healthy_other_voters,
-        }));
+    if !voter_may_pause(voters, healthy) {
+        return Some(Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { voters, healthy }));
     }
     // A member joins only with a minor version that another one runs.
     let brings_version = memory.previous_minor_version.is_some()
-        && minor_version_range.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor_version));
+        && minors.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor_version));
     let change_blocks_join = brings_version || memory.restart_must_precede_joins;
     let join_needs_restart = change_blocks_join || !memory.servers_refusing_connections.is_empty();
     if desired
@@ -487,7 +482,7 @@ pub(super) fn step_before_restart<O>(memory: &RunMemory, desired: &DesiredMember
     if this_member_leads && memory.others_await_restart {
         return Some(Step::LetOthersRestartFirst);
     }
-    if this_member_leads && healthy_other_voters > 0 && memory.leader_move_attempts < MAX_LEADER_MOVES {
+    if this_member_leads && healthy > 0 && memory.leader_move_attempts < MAX_LEADER_MOVES {
         return Some(Step::MoveLeader);
     }
     None
@@ -516,7 +511,7 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
     let ClusterWithLeader {
         own_status,
         other_voters,
-        healthy_other_voters,
+        healthy_other_voters: healthy,
         minor_version_range,
         other_learner,
         has_abandoned_voter,
@@ -531,16 +526,16 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
     };
     // etcd refuses a member that is older than all others, and one that is newer than all may be sent log entries that
     // it can't read.
-    let other_minor = minor_version_range.and_then(|(oldest, newest)| match desired.minor_version {
-        desired_minor if desired_minor < oldest => Some(oldest),
-        desired_minor if desired_minor > newest => Some(newest),
-        desired_minor => incompatible_minor_version(desired_minor, (oldest, newest)),
+    let other = minor_version_range.and_then(|(oldest, newest)| match desired.minor_version {
+        minor if minor < oldest => Some(oldest),
+        minor if minor > newest => Some(newest),
+        minor => incompatible_minor_version(minor, (oldest, newest)),
     });
-    if let Some(other_minor) = other_minor {
+    if let Some(other) = other {
         let desired_minor = desired.minor_version;
         return Step::Refuse(MemberRefusal::JoinVersionMismatch {
             desired_minor,
-            other_minor,
+            other_minor: other,
         });
     }
     if let Some(id) = unstarted_voter_id {
@@ -548,14 +543,14 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
     }
     match own_status {
         _ if no_peer_url_names_a_server => Step::Refuse(MemberRefusal::NoPeerToJoinThrough),
-        MemberListStatus::NotListed if has_abandoned_voter && healthy_other_voters >= quorum(other_voters - 1) => {
+        MemberListStatus::NotListed if has_abandoned_voter && healthy >= quorum(other_voters - 1) => {
             Step::RemoveLeftoverMember
         }
         // `isConnectedToQuorumAfterAddingNewMemberSince` in etcd's `etcdserver/util.go`.
-        MemberListStatus::NotListed if other_voters > 1 && healthy_other_voters < quorum(other_voters + 1) => {
+        MemberListStatus::NotListed if other_voters > 1 && healthy < quorum(other_voters + 1) => {
             Step::Refuse(MemberRefusal::TooFewHealthyToAddMember {
                 voters: other_voters,
-                healthy: healthy_other_voters,
+                healthy,
             })
         }
         MemberListStatus::NotListed => match other_learner {
@@ -573,11 +568,8 @@ pub(super) fn next_join_step<O>(memory: &RunMemory, desired: &DesiredMember, add
         MemberListStatus::Learner => Step::RemoveOldMember,
         // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its
         // `embed/config.go`). It never ran, so it is added again.
-        MemberListStatus::Unstarted | MemberListStatus::Voter if healthy_other_voters < quorum(other_voters) => {
-            Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
-                other_voters,
-                healthy: healthy_other_voters,
-            })
+        MemberListStatus::Unstarted | MemberListStatus::Voter if healthy < quorum(other_voters) => {
+            Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy })
         }
         MemberListStatus::Unstarted | MemberListStatus::Voter => Step::RemoveOldMember,
     }

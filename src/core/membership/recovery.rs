@@ -243,7 +243,7 @@ pub(crate) fn decide_recovery(
         let ServerContents {
             member,
             has_recovered_data,
-            membership_report,
+            membership_report: report,
             ..
         } = match check_member_may_be_stopped(
             observation,
@@ -276,11 +276,7 @@ pub(crate) fn decide_recovery(
             _ => {}
         }
         member_states.insert(name.clone(), member_state);
-        reports.extend(
-            membership_report
-                .clone()
-                .map(|membership_report| (name.clone(), membership_report)),
-        );
+        reports.extend(report.clone().map(|report| (name.clone(), report)));
     }
     let survivor = match servers.get(&desired.survivor) {
         Some(ObservedServer::Reachable(contents)) => Some(contents),
@@ -573,15 +569,15 @@ mod tests {
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-        let cluster_token = prop_oneof![
+        let token = prop_oneof![
             Just(None),
             Just(Some("t".to_owned())),
             Just(Some("u".to_owned())),
             Just(Some("x".to_owned()))
         ];
-        let contents = (cluster_token, any::<bool>(), any::<bool>()).prop_map(|(cluster_token, has_data, leader)| {
+        let contents = (token, any::<bool>(), any::<bool>()).prop_map(|(token, has_data, leader)| {
             reachable_server(MemberObservation {
-                cluster_token,
+                cluster_token: token,
                 has_data,
                 has_leader: leader && has_data,
                 ..MemberObservation::default()
@@ -595,8 +591,8 @@ mod tests {
         fn no_recovery_while_other_members_may_be_a_quorum(observation in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
             let servers: BTreeMap<String, ObservedServer> =
                 observation.iter().enumerate().map(|(at, (observation, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), observation.clone())).collect();
-            let lost_servers = servers.keys().zip(&observation).filter(|(name, (_, lost_servers))| *lost_servers && *name != "a").map(|(name, _)| name.clone()).collect();
-            let desired = RecoveryRequest { lost_servers, ..recovery_request(&[]) };
+            let lost = servers.keys().zip(&observation).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
+            let desired = RecoveryRequest { lost_servers: lost, ..recovery_request(&[]) };
             if let RecoveryDecision::Proceed(fenced) = decide_recovery(&desired, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
                 let reached = servers.values().filter_map(|observation| match observation { ObservedServer::Reachable(one) => Some(one), _ => None });

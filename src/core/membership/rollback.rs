@@ -188,17 +188,17 @@ fn steps_for_new_rollback(
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<RollbackSteps> {
     let SnapshotInfo {
-        size_bytes,
+        size_bytes: size,
         min_minor_version,
         ..
     } = rollback.snapshot;
     for one in all {
-        let needed_bytes = size_bytes.saturating_add(INITIAL_WAL_BYTES);
-        if let Some(free_bytes) = one.facts.free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
+        let needed_bytes = size.saturating_add(INITIAL_WAL_BYTES);
+        if let Some(free) = one.facts.free_bytes.filter(|free| *free < needed_bytes) {
             refuse(
                 one.name,
                 RecoveryRefusal::NotEnoughFreeSpace {
-                    free_bytes,
+                    free_bytes: free,
                     needed_bytes,
                 },
             );
@@ -213,25 +213,25 @@ fn steps_for_new_rollback(
         )
     })?;
     if let Some(InstalledMember {
-        minor_version,
-        quota_bytes,
+        minor_version: minor,
+        quota_bytes: quota,
     }) = first.startable_member()
     {
-        if let Some(required_minor) = min_minor_version.filter(|required_minor| minor_version < *required_minor) {
+        if let Some(needs) = min_minor_version.filter(|needs| minor < *needs) {
             refuse(
                 first.name,
                 RecoveryRefusal::VersionTooOld {
-                    installed_minor: minor_version,
-                    required_minor,
+                    installed_minor: minor,
+                    required_minor: needs,
                 },
             );
         }
-        if quota_bytes <= size_bytes {
+        if quota <= size {
             refuse(
                 first.name,
                 RecoveryRefusal::QuotaTooSmall {
-                    quota: quota_bytes,
-                    snapshot_size: size_bytes,
+                    quota,
+                    snapshot_size: size,
                 },
             );
         }

@@ -115,19 +115,21 @@ mod tests {
     use super::*;
 
     fn any_server_to_remove() -> impl Strategy<Value = ServerToRemove> {
-        let list_status = prop_oneof![
+        let listed = prop_oneof![
             any::<u64>().prop_map(MemberListing::ListedWithId),
             Just(MemberListing::NotListed),
             Just(MemberListing::Unknown)
         ];
-        let contents =
+        let there =
             (any::<bool>(), any::<bool>(), any::<bool>()).prop_map(|(member_is_running, data, stays)| ServerContents {
                 member_is_running,
                 member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
                 stays_under_name: stays.then(|| "other".to_owned()),
             });
-        (prop::option::of(contents), list_status)
-            .prop_map(|(contents, list_status)| ServerToRemove { contents, list_status })
+        (prop::option::of(there), listed).prop_map(|(there, listed)| ServerToRemove {
+            contents: there,
+            list_status: listed,
+        })
     }
 
     proptest! {

@@ -349,17 +349,17 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
             });
         }
         let port = server.peer_port;
-        let mut others = sorted.iter().filter(|port_user| port_user.name != server.name);
-        let port_user = match others.find(|port_user| ports(port_user).contains(&port)) {
-            Some(port_user) => Some(port_user.name.to_string()),
+        let mut others = sorted.iter().filter(|other| other.name != server.name);
+        let other = match others.find(|other| ports(other).contains(&port)) {
+            Some(other) => Some(other.name.to_string()),
             None => (port == LINK_PORT).then(|| "The SSH link service".to_owned()),
         };
-        if let Some(port_user) = port_user {
+        if let Some(other) = other {
             let free = (2383..=u16::MAX).find(|port| !in_use.contains(port));
             errors.push(TopologyError::LinkPortConflict {
                 server: server.name.clone(),
                 port,
-                port_user,
+                port_user: other,
                 suggested_port: free.unwrap_or(LINK_PORT),
             });
         }

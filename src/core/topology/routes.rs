@@ -20,20 +20,19 @@ pub struct ChangedRoute {
 pub fn changed_routes(before: &Topology, after: &Topology) -> Vec<ChangedRoute> {
     let route = |from: &Server, to: &Server| {
         let (from_name, to_name) = (from.name.as_str(), to.name.as_str());
-        let old_endpoint = before.peer_endpoint_from(from_name, to_name).ok()?;
+        let old = before.peer_endpoint_from(from_name, to_name).ok()?;
         let new_endpoint = after.peer_endpoint_from(from_name, to_name).ok()?;
         let uses_ssh_link = to.is_reached_by_link_from(&from.network);
         let has_moved = |server: &Server| {
-            let old_endpoint = before.servers().get(&server.name);
-            old_endpoint.is_some_and(|old_endpoint| {
-                (old_endpoint.private_address, &old_endpoint.public_address)
-                    != (server.private_address, &server.public_address)
+            let old = before.servers().get(&server.name);
+            old.is_some_and(|old| {
+                (old.private_address, &old.public_address) != (server.private_address, &server.public_address)
             })
         };
-        (old_endpoint != new_endpoint || (uses_ssh_link && (has_moved(from) || has_moved(to)))).then(|| ChangedRoute {
+        (old != new_endpoint || (uses_ssh_link && (has_moved(from) || has_moved(to)))).then(|| ChangedRoute {
             from: from_name.to_owned(),
             to: to_name.to_owned(),
-            old_endpoint,
+            old_endpoint: old,
             new_endpoint,
             uses_ssh_link,
         })

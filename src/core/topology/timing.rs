@@ -64,24 +64,24 @@ impl RaftTiming {
     /// Replaces the computed values with those that the user set. If only one is set, the other is adjusted as far as
     /// etcd requires.
     #[must_use]
-    pub fn with_overrides(self, heartbeat_interval_ms: Option<u32>, election_timeout_ms: Option<u32>) -> Self {
-        match (heartbeat_interval_ms, election_timeout_ms) {
-            (Some(heartbeat_interval_ms), Some(election_timeout_ms)) => Self {
-                heartbeat_interval_ms,
-                election_timeout_ms,
+    pub fn with_overrides(self, heartbeat_ms: Option<u32>, election_ms: Option<u32>) -> Self {
+        match (heartbeat_ms, election_ms) {
+            (Some(heartbeat_ms), Some(election_ms)) => Self {
+                heartbeat_interval_ms: heartbeat_ms,
+                election_timeout_ms: election_ms,
             },
-            (Some(heartbeat_interval_ms), None) => Self {
-                heartbeat_interval_ms,
+            (Some(heartbeat_ms), None) => Self {
+                heartbeat_interval_ms: heartbeat_ms,
                 election_timeout_ms: self
                     .election_timeout_ms
-                    .max(heartbeat_interval_ms.saturating_mul(10))
+                    .max(heartbeat_ms.saturating_mul(10))
                     .min(MAX_ELECTION_TIMEOUT_MS),
             },
-            (None, Some(election_timeout_ms)) => Self {
+            (None, Some(election_ms)) => Self {
                 heartbeat_interval_ms: self
                     .heartbeat_interval_ms
-                    .min(election_timeout_ms / MIN_HEARTBEATS_PER_ELECTION),
-                election_timeout_ms,
+                    .min(election_ms / MIN_HEARTBEATS_PER_ELECTION),
+                election_timeout_ms: election_ms,
             },
             (None, None) => self,
         }

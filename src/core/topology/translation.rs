@@ -44,17 +44,15 @@ impl VirtualAddressPool {
             text: text.to_owned(),
             reason,
         };
-        let (address, prefix_length) = text.split_once('/').ok_or(bad("it has no /"))?;
+        let (address, bits) = text.split_once('/').ok_or(bad("it has no /"))?;
         let address: Ipv4Addr = address.parse().map_err(|_| bad("it is not an IPv4 range"))?;
-        let prefix_length: u8 = prefix_length
-            .parse()
-            .map_err(|_| bad("its prefix length is not a number"))?;
-        if !(8..=30).contains(&prefix_length) {
+        let bits: u8 = bits.parse().map_err(|_| bad("its prefix length is not a number"))?;
+        if !(8..=30).contains(&bits) {
             return Err(bad("its prefix length has to be between 8 and 30"));
         }
         let pool = Self {
             network_address: u32::from(address),
-            prefix_length,
+            prefix_length: bits,
         };
         if pool.network_address & pool.host_mask() != 0 {
             return Err(bad("its address is not the first address of the range"));

@@ -163,7 +163,7 @@ pub(super) fn classify_call_error(
     // Only an error of the connection has a source.
     if let Some(source) = std::error::Error::source(status) {
         return match tls_error_message(source).or_else(|| objection.take()) {
-            Some(why) => ApiError::Tls { member, reason: why },
+            Some(reason) => ApiError::Tls { member, reason },
             None => ApiError::Unreachable {
                 member,
                 detail: root_cause_message(source),

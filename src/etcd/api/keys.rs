@@ -59,13 +59,13 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
-        let (mut keys, mut bytes, mut mod_revision) = (Vec::new(), 0, 0);
+        let (mut keys, mut bytes, mut revision) = (Vec::new(), 0, 0);
         let (mut from, mut limit) = (key.to_vec(), FIRST_PAGE_KEYS);
         loop {
             let options = GetOptions::new()
                 .with_range(end)
                 .with_limit(limit)
-                .with_revision(mod_revision);
+                .with_revision(revision);
             let mut page = match self
                 .call_with_timeout("get", timeout, client.get(from, Some(options)))
                 .await
@@ -73,8 +73,8 @@ impl MemberApi {
                 Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
                 page => page?,
             };
-            if mod_revision == 0 {
-                mod_revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
+            if revision == 0 {
+                revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
             }
             let pairs = page.take_kvs();
             bytes += pairs
@@ -90,19 +90,16 @@ impl MemberApi {
                 .filter(|_| page.more())
                 .map(|last| [last.key(), &[0]].concat());
             keys.extend(pairs.into_iter().map(|pair| {
-                let mod_revision = pair.mod_revision();
+                let revision = pair.mod_revision();
                 let (key, value) = pair.into_key_value();
                 KeyValue {
                     key,
                     value,
-                    mod_revision,
+                    mod_revision: revision,
                 }
             }));
             let Some(next) = next else {
-                return Ok(KeyListing::Complete {
-                    keys,
-                    revision: mod_revision,
-                });
+                return Ok(KeyListing::Complete { keys, revision });
             };
             (from, limit) = (next, MAX_PAGE_KEYS.min(limit * 4));
         }

@@ -66,11 +66,11 @@ impl MemberApi {
         &self,
         key: &str,
         value: &str,
-        lease_id: i64,
+        lease: i64,
         timeout: Duration,
     ) -> Result<CreateKeyOutcome, ApiError> {
         let mut client = self.client();
-        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease_id)));
+        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
         let txn = Txn::new()
             .when([Compare::create_revision(key, CompareOp::Equal, 0)])
             .and_then([create])
@@ -86,7 +86,7 @@ impl MemberApi {
                 .map(|kv| (String::from_utf8_lossy(kv.value()).into_owned(), kv.lease())),
             _ => None,
         });
-        let (value, lease_id) = there.unwrap_or_default();
-        Ok(CreateKeyOutcome::AlreadyExists { value, lease_id })
+        let (value, lease) = there.unwrap_or_default();
+        Ok(CreateKeyOutcome::AlreadyExists { value, lease_id: lease })
     }
 }

@@ -268,8 +268,8 @@ const ALL_BINARIES: &[&str] = &["etcd", "etcdctl", "etcdutl"];
 fn a_server_fetches_checks_and_unpacks() {
     let files = FakeFileServer::start_with_tls();
     let trust = files.create_trust_dir();
-    let fetch = |path, folder: &Path, url: &str, sum: &str, programs: &[&str]| {
-        run_fetch_etcd_with_ca(Some(trust.path()), path, folder, url, sum, programs)
+    let fetch = |path, dir: &Path, url: &str, sum: &str, programs: &[&str]| {
+        run_fetch_etcd_with_ca(Some(trust.path()), path, dir, url, sum, programs)
     };
     let good = build_fake_archive(&[
         "etcd-v3/etcd",
@@ -435,10 +435,9 @@ fn a_download_over_tls_never_continues_without_it() {
     plain.set_response("/up/etcd.tar.gz", FakeResponse::Redirect(secure.url("/v/etcd.tar.gz")));
     let dir = tempfile::tempdir().unwrap();
     for bin in path_dir_per_downloader(dir.path()) {
-        let folder = bin.join("3.6.14");
-        let fetch = |url: &str, sum: &str| {
-            run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
-        };
+        let dir = bin.join("3.6.14");
+        let fetch =
+            |url: &str, sum: &str| run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &dir, url, sum, ALL_BINARIES);
         let queried = plain.request_count.load(Ordering::SeqCst);
         let reported = stderr_of_failure(&fetch(&secure.url("/down/etcd.tar.gz"), &sha256_hex(&good)), 69);
         assert!(reported.contains("/down/etcd.tar.gz can't be fetched"), "{reported}");
@@ -462,7 +461,7 @@ fn a_download_over_tls_never_continues_without_it() {
             reported.contains("/none/etcd.tar.gz can't be fetched") && !reported.contains("hunter2"),
             "{reported}"
         );
-        assert!(!folder.exists());
+        assert!(!dir.exists());
         assert!(
             stderr_of_failure(&fetch("ftp://127.0.0.1/etcd.tar.gz", &sha256_hex(&good)), 69)
                 .contains("does not begin with")
@@ -487,15 +486,14 @@ fn downloads_are_limited_in_size() {
     files.set_response("/v/SHA256SUMS", FakeResponse::OversizedBody(4 << 20));
     let dir = tempfile::tempdir().unwrap();
     for bin in path_dir_per_downloader(dir.path()) {
-        let folder = bin.join("3.6.14");
-        let fetch = |url: &str, sum: &str| {
-            run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &folder, url, sum, ALL_BINARIES)
-        };
+        let dir = bin.join("3.6.14");
+        let fetch =
+            |url: &str, sum: &str| run_fetch_etcd_with_ca(Some(trust.path()), Some(&bin), &dir, url, sum, ALL_BINARIES);
         let reported = stderr_of_failure(&fetch(&files.url("/long/etcd.tar.gz"), &"0".repeat(64)), 69);
         assert!(reported.contains("is larger than 256 MiB"), "{reported}");
         let reported = stderr_of_failure(&fetch(&files.url("/v/etcd.tar.gz"), ""), 69);
         assert!(reported.contains("SHA256SUMS is larger than 1 MiB"), "{reported}");
-        assert!(!folder.exists());
+        assert!(!dir.exists());
     }
 }
 

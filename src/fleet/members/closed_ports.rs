@@ -42,15 +42,12 @@ pub async fn find_closed_ports(
     is_asked: impl Fn(&str, &str) -> bool,
 ) -> Vec<ClosedPeerPort> {
     let (connections, cluster, topology) = (etcd_client.connections, etcd_client.cluster, etcd_client.topology());
-    let dialed = cluster.servers.iter().map(|(source_server, server)| {
-        let peers = cluster
-            .servers
-            .keys()
-            .filter(|target| *target != source_server && is_asked(source_server, target));
-        let targets = peers.filter_map(|target| {
-            let at = topology.peer_endpoint_from(source_server, target).ok()?;
+    let dialed = cluster.servers.iter().map(|(from, server)| {
+        let peers = cluster.servers.keys().filter(|to| *to != from && is_asked(from, to));
+        let targets = peers.filter_map(|to| {
+            let at = topology.peer_endpoint_from(from, to).ok()?;
             Some(DialTarget {
-                name: target.clone(),
+                name: to.clone(),
                 address: at.address,
                 port: at.port,
             })
@@ -62,9 +59,9 @@ pub async fn find_closed_ports(
                 let outcome = outcomes
                     .remove(&target.name)
                     .filter(|outcome| !matches!(outcome, DialResult::Open(_)))?;
-                let source_server = source_server.clone();
+                let from = from.clone();
                 Some(ClosedPeerPort {
-                    source_server,
+                    source_server: from,
                     target,
                     outcome,
                 })

@@ -186,18 +186,18 @@ impl ClusterHealthChecks<'_> {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
-        let divergence = data_comparison::query_and_compare_revisions(
+        let found = data_comparison::query_and_compare_revisions(
             self.etcd_client,
             &servers,
             self.configured_name,
             self.distribution,
         )
         .await?;
-        let (cluster_name, divergence) = (self.configured_name, divergence.to_string());
+        let (cluster_name, found) = (self.configured_name, found.to_string());
         self.is_first_report("different data").then(|| {
             MemberWarning::MemberDataDiffers {
                 cluster_name,
-                divergence,
+                divergence: found,
             }
             .into()
         })
@@ -232,7 +232,7 @@ impl ClusterHealthChecks<'_> {
                 Some(one.name.as_str()),
                 one.name
                     .rsplit_once('-')
-                    .map(|(cluster_name, _)| cluster_name)
+                    .map(|(name, _)| name)
                     .filter(|_| matches!(self.distribution, Distribution::K3s)),
                 // A learner has no name before its first start.
                 one.peer_urls
@@ -242,10 +242,7 @@ impl ClusterHealthChecks<'_> {
             ];
             (one.has_started() || one.is_learner)
                 && !known.contains_key(&one.id)
-                && !names
-                    .into_iter()
-                    .flatten()
-                    .any(|cluster_name| servers.contains(cluster_name))
+                && !names.into_iter().flatten().any(|name| servers.contains(name))
         };
         let voters: Vec<&str> = members
             .iter()
@@ -282,13 +279,9 @@ impl ClusterHealthChecks<'_> {
             return None;
         }
         let first_group: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
-        let unlisted = self
-            .cluster
-            .servers
-            .keys()
-            .filter(|cluster_name| !first_group.contains(*cluster_name));
-        let queried = unlisted.map(|cluster_name| async move {
-            let response = self.etcd_client.query_status(cluster_name, QUERY_TIMEOUT).await.ok();
+        let unlisted = self.cluster.servers.keys().filter(|name| !first_group.contains(*name));
+        let queried = unlisted.map(|name| async move {
+            let response = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
             let (other, status) = response.filter(|(_, status)| status.has_leader())?;
             other.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
             // Queried again: the other member may have joined a moment ago.
@@ -297,7 +290,7 @@ impl ClusterHealthChecks<'_> {
             members
                 .iter()
                 .all(|one| one.id != status.leader_id)
-                .then_some(cluster_name.as_str())
+                .then_some(name.as_str())
         });
         let second_group: Vec<&str> = join_all(queried).await.into_iter().flatten().collect();
         if second_group.is_empty() || !self.is_first_report("split") {

@@ -150,9 +150,9 @@ impl DeleteRequest {
             Err(RemoveMemberError::Superseded) => {
                 warnings_for_superseded_delete(kind.member_noun(), server, backend.host().is_some())
             }
-            Err(obstacle) => {
-                let detail = error_message(&obstacle) + &backend.describe_unhealthy_members(&obstacle).await;
-                Diagnostics::from(delete_error(kind, server, detail)).with_default_code(error_code(&obstacle))
+            Err(error) => {
+                let detail = error_message(&error) + &backend.describe_unhealthy_members(&error).await;
+                Diagnostics::from(delete_error(kind, server, detail)).with_default_code(error_code(&error))
             }
         }
     }

@@ -131,11 +131,11 @@ impl MemberStates {
         // A server may be in the map and have no member. A member without a name may be any of them.
         let any = listed.iter().any(|(name, _)| name.is_none());
         down_members.retain(|one| any || listed.iter().any(|(name, _)| name.as_ref() == Some(&one.server)));
-        let voter_servers = listed.into_iter().filter(|(_, votes)| *votes).map(|(name, _)| name);
-        let voter_servers = voter_servers.collect();
+        let voters = listed.into_iter().filter(|(_, votes)| *votes).map(|(name, _)| name);
+        let voters = voters.collect();
         Self {
             down_members,
-            voter_servers,
+            voter_servers: voters,
             ..Self::default()
         }
     }

@@ -60,13 +60,13 @@ pub(crate) async fn read_start_log(host: &Host, unit: &str) -> StartLog {
         ),
         Err(error) => (format!("(the log could not be read: {error})"), None),
     };
-    let excerpt: String = text.lines().map(|line| format!("  {line}\n")).collect();
-    let (excerpt, damage) = match cause {
-        Some(StartFailure::DataDamaged(damage)) => (excerpt, Some(damage)),
-        Some(cause) => (format!("{excerpt}{cause}\n"), None),
-        None => (excerpt, None),
+    let lines: String = text.lines().map(|line| format!("  {line}\n")).collect();
+    let (lines, damage) = match cause {
+        Some(StartFailure::DataDamaged(damage)) => (lines, Some(damage)),
+        Some(cause) => (format!("{lines}{cause}\n"), None),
+        None => (lines, None),
     };
-    StartLog { excerpt, damage }
+    StartLog { excerpt: lines, damage }
 }
 
 fn parse_start_failure(output: &Output) -> Option<StartFailure> {

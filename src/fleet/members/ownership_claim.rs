@@ -219,15 +219,21 @@ pub enum Owner {
 
 impl Owner {
     /// A warning for the user, if the delete of the object leaves `what` running on `server`.
-    pub fn delete_warning(self, member_noun: &str, server: &str) -> Option<Diagnostic> {
+    pub fn delete_warning(self, what: &str, server: &str) -> Option<Diagnostic> {
         match self {
             Self::ThisObject | Self::SuccessorInThisRun => None,
-            Self::OtherObject => Some(SharedWarning::OwnedByAnotherResource { member_noun, server }.into()),
+            Self::OtherObject => Some(
+                SharedWarning::OwnedByAnotherResource {
+                    member_noun: what,
+                    server,
+                }
+                .into(),
+            ),
             Self::OtherCluster => {
-                let (member_noun, servers) = (&format!("The {member_noun} {server}"), &[server.to_owned()]);
+                let (what, servers) = (&format!("The {what} {server}"), &[server.to_owned()]);
                 Some(
                     SharedWarning::NotDeletedFromOtherCluster {
-                        resource_description: member_noun,
+                        resource_description: what,
                         servers,
                     }
                     .into(),

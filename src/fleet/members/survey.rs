@@ -134,47 +134,46 @@ pub async fn survey_for_member(
     id: Option<u64>,
     topology: &Topology,
 ) -> Option<Survey> {
-    let voter_servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let mut responses = etcd_client.query_statuses(&voter_servers, QUERY_TIMEOUT).await;
+    let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+    let mut responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
     responses.retain(|(_, _, status)| status.has_leader());
     // A member's own list may be old; one that a quorum confirms is not.
-    let mut voter_apis: Vec<_> = responses
+    let mut voters: Vec<_> = responses
         .iter()
         .filter(|(_, _, status)| is_voter_with_leader(status))
         .cloned()
         .collect();
     // The newest leader is named by those that have heard of it.
-    voter_apis.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
-    let (at, members) = query_majority_member_list(etcd_client, &voter_apis).await?;
-    let (_, api, status) = &voter_apis[at];
+    voters.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
+    let (at, members) = query_majority_member_list(etcd_client, &voters).await?;
+    let (_, api, status) = &voters[at];
     let servers_by_member_id = etcd_client.servers_by_member_id(&members);
     let leader_id = status.leader_id;
-    let (servers_with_copied_data, own_answers): (Vec<_>, Vec<_>) = responses
+    let (copies, own_answers): (Vec<_>, Vec<_>) = responses
         .iter()
         .cloned()
         .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_some());
-    let servers_with_copied_data = servers_with_copied_data
+    let copies = copies
         .into_iter()
         .map(|(name, _, status)| (name, status.member_id))
         .collect();
-    let leader_api = own_answers.iter().find(|(_, _, status)| status.is_leader());
-    let leader_api = leader_api.map(|(_, api, _)| api.clone());
-    let voter_apis = voter_apis
+    let leading = own_answers.iter().find(|(_, _, status)| status.is_leader());
+    let leading = leading.map(|(_, api, _)| api.clone());
+    let voters = voters
         .iter()
         .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_none());
-    let own_member_is_responding_voter = voter_apis.clone().any(|(name, ..)| *name == server);
-    let voter_apis = voter_apis.map(|(_, api, _)| api.clone()).collect();
+    let own_member_is_responding_voter = voters.clone().any(|(name, ..)| *name == server);
+    let voters = voters.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
     let following: Vec<_> = own_answers
         .into_iter()
         .filter(|(_, _, status)| status.leader_id == leader_id)
         .collect();
-    let healthy_statuses = following
+    let healthy = following
         .iter()
         .map(|(_, _, status)| (status.member_id, status.clone()));
-    let healthy_statuses: BTreeMap<u64, Status> = healthy_statuses.collect();
-    let connected =
-        connected_members_without_server(etcd_client, &members, &servers_by_member_id, &healthy_statuses).await;
+    let healthy: BTreeMap<u64, Status> = healthy.collect();
+    let connected = connected_members_without_server(etcd_client, &members, &servers_by_member_id, &healthy).await;
     let own_id = servers_by_member_id
         .iter()
         .find(|(_, name)| **name == server)
@@ -184,35 +183,29 @@ pub async fn survey_for_member(
     let listed = members.iter().filter(|one| !one.is_learner);
     let hosts = listed.clone().filter_map(|one| servers_by_member_id.get(&one.id));
     let hosts = join_all(hosts.map(|name| etcd_client.connect_to_server(name, QUERY_TIMEOUT))).await;
-    let voter_servers = VoterServers {
+    let servers = VoterServers {
         reachable_hosts: hosts.into_iter().filter_map(Result::ok).collect(),
         voter_count: listed.count(),
         cluster_name: topology.cluster_name().to_string(),
     };
     let member_list = MemberList {
-        entries: member_list_entries(
-            &members,
-            &servers_by_member_id,
-            &healthy_statuses,
-            &connected,
-            etcd_client,
-        ),
+        entries: member_list_entries(&members, &servers_by_member_id, &healthy, &connected, etcd_client),
         own_id,
         leader_id: Some(leader_id),
     };
     Some(Survey {
         api: api.clone(),
-        voter_servers,
+        voter_servers: servers,
         members,
         servers_by_member_id,
         member_list,
         leader_id,
-        leader_api,
-        healthy_statuses,
+        leader_api: leading,
+        healthy_statuses: healthy,
         healthy_members: following,
-        voter_apis,
+        voter_apis: voters,
         own_member_is_responding_voter,
-        servers_with_copied_data,
+        servers_with_copied_data: copies,
     })
 }
 

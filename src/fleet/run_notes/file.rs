@@ -237,13 +237,16 @@ mod tests {
         }
     }
 
-    fn cluster_subject(resource_type: &str, name: &str, place: &str) -> NoteSubject {
+    fn cluster_subject(block: &str, name: &str, place: &str) -> NoteSubject {
         let cluster = PlannedCluster {
             name: name.to_owned(),
             server_locations: [place.to_owned()].into(),
         };
-        let resource_type = resource_type.to_owned();
-        NoteSubject::Cluster { resource_type, cluster }
+        let block = block.to_owned();
+        NoteSubject::Cluster {
+            resource_type: block,
+            cluster,
+        }
     }
 
     #[test]

@@ -46,9 +46,9 @@ impl<'a> UnobservedServer<'a> {
                 .record_access_denial(server, AccessDenial::LoginOrSudo(error.to_string())),
             _ => {}
         }
-        let (name, consequence, error) = (self.name, self.consequence, error.to_string());
+        let (server, consequence, error) = (self.name, self.consequence, error.to_string());
         Diagnostic::from(SharedWarning::ServerNotObserved {
-            server: name,
+            server,
             consequence,
             error,
         })
@@ -75,9 +75,9 @@ impl<'a> UnobservedServer<'a> {
         if let ConnectionError::NotConfigured = error {
             return Diagnostic::from(SharedWarning::ProviderNotConfigured).into();
         }
-        let (name, consequence, error) = (self.name, self.consequence, error.to_string());
+        let (server, consequence, error) = (self.name, self.consequence, error.to_string());
         Diagnostic::from(SharedWarning::ServerUnreachable {
-            server: name,
+            server,
             consequence,
             error,
         })

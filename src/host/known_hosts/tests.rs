@@ -114,7 +114,7 @@ fn revoked_keys_are_rejected() {
             known.check_key(&key),
             known.with_pinned_key(key.clone(), "test").check_key(&key),
         ];
-        let revoked = |verdict: &HostKeyCheckResult| matches!(verdict, HostKeyCheckResult::Revoked { revoking_line } if revoking_line == "known_hosts:2");
+        let revoked = |verdict: &HostKeyCheckResult| matches!(verdict, HostKeyCheckResult::Revoked { revoking_line: known_from } if known_from == "known_hosts:2");
         assert!(
             refused_keys.iter().all(revoked) || !refused_keys.iter().any(revoked),
             "{names}: {refused_keys:?}"

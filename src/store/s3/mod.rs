@@ -185,9 +185,9 @@ impl Object {
     ///
     /// # Errors
     /// If the store refuses it or loses it.
-    pub async fn put(&self, mut file: File, write_id: &str) -> Result<(), S3Error> {
+    pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
         let (key, size) = (&self.location.key, file.metadata().await?.len());
-        let attributes = Attributes::from_iter([(WRITE_ID_METADATA, write_id.to_owned())]);
+        let attributes = Attributes::from_iter([(WRITE_ID_METADATA, mark.to_owned())]);
         if size <= PART_BYTES {
             let contents = read_next_part(&mut file).await?;
             self.client.put_opts(key, contents.into(), attributes.into()).await?;
@@ -198,8 +198,8 @@ impl Object {
                 return Err(error);
             }
         }
-        let write_id = Some(write_id.to_owned());
-        match self.head().await? == Some(ObjectMetadata { size, write_id }) {
+        let mark = Some(mark.to_owned());
+        match self.head().await? == Some(ObjectMetadata { size, write_id: mark }) {
             true => Ok(()),
             false => Err(S3Error::NotStored),
         }

@@ -179,13 +179,13 @@ impl WriteStream {
     /// Writes keys until `end` stops all streams, or the sender of this stream's `alive` is dropped.
     async fn run(mut self, mut alive: watch::Receiver<bool>, mut end: watch::Receiver<bool>) {
         loop {
-            let key_number = self.next_key_number.fetch_add(1, Ordering::Relaxed);
-            let key = format!("{}{key_number:010}", self.key_prefix);
+            let number = self.next_key_number.fetch_add(1, Ordering::Relaxed);
+            let key = format!("{}{number:010}", self.key_prefix);
             // A write that has been sent is seen through: it may be acknowledged.
             if self.client.put(&key, WRITE_TIMEOUT).await.is_ok() {
                 self.acknowledged_count.fetch_add(1, Ordering::Relaxed);
                 let one = AcknowledgedWrite {
-                    key_number,
+                    key_number: number,
                     host: self.client.host().to_owned(),
                     since_start: self.started_at.elapsed(),
                 };

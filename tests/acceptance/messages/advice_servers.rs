@@ -42,8 +42,8 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
     let place = format!("each.key == \"b1\" ? \"/srv/etcd\" : \"/opt/etcd/{ETCD_VERSION}\"");
     let bare = hourly.with_member("binary", format!("{{ host_path = {place} }}"));
     for tool in ["etcdctl", "etcdutl"] {
-        let (_, said) = user.assert_refused(&bare, &["put it next to etcd"])?;
-        ensure!(text_between(&said, "/srv/etcd has no ", ",")? == tool, "{said}");
+        let (_, output) = user.assert_refused(&bare, &["put it next to etcd"])?;
+        ensure!(text_between(&output, "/srv/etcd has no ", ",")? == tool, "{output}");
         run_on(&lab, "b1", &format!("cp /opt/etcd/{ETCD_VERSION}/{tool} /srv/etcd/"))?;
     }
     user.assert_apply_recovers(&bare, &THREE_HOSTS)

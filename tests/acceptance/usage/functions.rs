@@ -59,8 +59,8 @@ output "from_b1" { value = provider::etcd::peer_addresses(local.servers, "b1") }
 
         let unknown = "output \"x\" { value = provider::etcd::initial_cluster(local.servers, \"z9\") }\n";
         terraform.write_file("main.tf", &format!("{SERVERS_HCL}{unknown}"))?;
-        let said = terraform.apply_expecting_failure()?;
-        ensure!(said.contains("z9") && said.contains("a1, a2, b1"), "{said}");
+        let output = terraform.apply_expecting_failure()?;
+        ensure!(output.contains("z9") && output.contains("a1, a2, b1"), "{output}");
     }
     Ok(())
 }

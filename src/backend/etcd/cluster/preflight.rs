@@ -285,7 +285,7 @@ impl<'a> Preflight<'a> {
         let times = self.settings.measures_round_trips();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
-            let machine = listening.and_then(|seen| seen.preflight_listener.as_ref()?.as_ref().ok());
+            let machine = listening.and_then(|observed| observed.preflight_listener.as_ref()?.as_ref().ok());
             let plain = dialed.get(&pair.to).map(output_parsing::to_connect_attempt);
             network::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
         }
@@ -296,7 +296,7 @@ impl<'a> Preflight<'a> {
     pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, within: Duration) {
         self.listener_renewals.stop_all();
         let began = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
-            Ok(seen) => seen.preflight_listener.is_some(),
+            Ok(observed) => observed.preflight_listener.is_some(),
             Err(ServerStepError::ScriptFailed(_)) => true,
             Err(ServerStepError::SshConnection(_)) => false,
         };

@@ -82,19 +82,19 @@ impl<'a> ClusterBackend<'a> {
     pub(crate) fn new(
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
-        prior_cleanup: Option<ClusterCleanup<'a>>,
+        previous: Option<ClusterCleanup<'a>>,
         (new_or_moved_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
-        timeout: Duration,
+        within: Duration,
         nonce: String,
     ) -> Self {
-        let before = prior_cleanup
+        let before = previous
             .as_ref()
-            .map(|prior_cleanup| servers_with_links(&prior_cleanup.prior.topology));
-        let kept = prior_cleanup.as_ref().map(|prior_cleanup| {
+            .map(|previous| servers_with_links(&previous.prior.topology));
+        let kept = previous.as_ref().map(|previous| {
             crate::fleet::links::ssh_access::links_needed_for_cleanup(
                 connections,
-                &prior_cleanup.prior.cluster,
-                &prior_cleanup.prior.topology,
+                &previous.prior.cluster,
+                &previous.prior.topology,
                 LinkTraffic::EtcdPeers,
                 cluster,
             )
@@ -108,7 +108,7 @@ impl<'a> ClusterBackend<'a> {
                 traffic: LinkTraffic::EtcdPeers,
                 key_rotation: ca_rotation(cluster),
                 previously_linked_servers: before.unwrap_or_default(),
-                timeout,
+                timeout: within,
             },
             failed_links: OnceLock::new(),
             borrowed_certificates: Mutex::default(),
@@ -123,19 +123,19 @@ impl<'a> ClusterBackend<'a> {
             connections,
             cluster,
             topology,
-            prior_cleanup,
+            prior_cleanup: previous,
             new_or_moved_servers,
             servers_with_new_peer_port,
-            connect_timeout: timeout,
+            connect_timeout: within,
         }
     }
 
     /// Describes this create or update as the input of the cluster loop.
     pub(crate) fn cluster_change(&self, is_recovering: bool) -> ClusterChange {
-        let prior_state = self.prior_cluster().map(|prior_state| cluster::PriorClusterState {
-            servers: prior_state.cluster.servers.keys().cloned().collect(),
-            initial_members: prior_state.cluster.initial_members(),
-            needs_new_permits: prior_state.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
+        let before = self.prior_cluster().map(|before| cluster::PriorClusterState {
+            servers: before.cluster.servers.keys().cloned().collect(),
+            initial_members: before.cluster.initial_members(),
+            needs_new_permits: before.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
             is_recovering,
         });
         ClusterChange {
@@ -147,12 +147,12 @@ impl<'a> ClusterBackend<'a> {
                 |name| self.new_or_moved_servers.contains(name),
                 |_| None,
             ),
-            prior_state,
+            prior_state: before,
             new_or_moved_servers: self.new_or_moved_servers.clone(),
             servers_with_new_peer_port: self.servers_with_new_peer_port.clone(),
             changes_peer_addresses: !self.changed_routes().is_empty(),
             servers_with_new_ssh_address: (self.prior_cluster().iter())
-                .flat_map(|prior_state| servers_with_new_ssh_route(&prior_state.cluster.servers, &self.cluster.servers))
+                .flat_map(|before| servers_with_new_ssh_route(&before.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
@@ -335,22 +335,24 @@ impl Backend for ClusterBackend<'_> {
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> FleetObservations {
-        let removed_servers = self.prior_server_models(leave);
+        let leaving = self.prior_server_models(leave);
         let borrow = !leave.is_empty();
-        let (mut desired_servers, removed_servers) = tokio::join!(
+        let (mut desired_servers, leaving) = tokio::join!(
             self.observe_servers(&self.cluster.servers, Some(&self.preflight), borrow),
-            self.observe_servers(&removed_servers, None, borrow)
+            self.observe_servers(&leaving, None, borrow)
         );
         self.preflight.drop_disabled_port_findings(&mut desired_servers);
-        let observed = desired_servers.values().chain(removed_servers.values()).flatten();
-        let borrowed = observed.filter_map(|seen| seen.borrowed_certificate.clone()).collect();
+        let observed = desired_servers.values().chain(leaving.values()).flatten();
+        let borrowed = observed
+            .filter_map(|observed| observed.borrowed_certificate.clone())
+            .collect();
         *self
             .borrowed_certificates
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = borrowed;
         FleetObservations {
             desired_servers,
-            removed_servers,
+            removed_servers: leaving,
         }
     }
 
@@ -499,20 +501,20 @@ impl Backend for ClusterBackend<'_> {
         );
         let mut written = with_classified_failures(written.await);
         for link in down {
-            let message = format!(
+            let why = format!(
                 "the SSH link from {} to {} does not work: {}",
                 link.outbound_server, link.relay, link.reason
             );
-            let message = match link.may_be_blocked {
+            let why = match link.may_be_blocked {
                 true => format!(
                     "the member on {} can't be reached from {}: {}",
                     link.unreachable_server, link.source_server, link.reason
                 ),
-                false => message,
+                false => why,
             };
             let failure = ServerFailure {
                 cause: FailureCause::StepFailed,
-                message,
+                message: why,
             };
             written.insert(link.outbound_server.clone(), Err(failure));
         }

@@ -151,8 +151,8 @@ impl RecoveryBackend<'_> {
             .flat_map(|(_, reported)| reported)
             .flat_map(|reported| reported.voter_peer_ports.clone())
             .collect();
-        let dialer = observed.iter().find_map(|(name, seen)| {
-            let (_, addresses) = seen.as_ref().ok()?;
+        let dialer = observed.iter().find_map(|(name, observed)| {
+            let (_, addresses) = observed.as_ref().ok()?;
             (survivor.map_or(!addresses.is_empty(), |survivor| survivor == name)).then_some((name, addresses))
         });
         let other_servers = match dialer {

@@ -110,8 +110,8 @@ impl RollbackBackend<'_> {
         } = self.recovery;
         let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
         let observed = run_on_each_server(connections, &self.old_machines, connect_timeout, false, look).await;
-        let with_data = observed.into_iter().filter_map(|(name, seen)| {
-            let contents = seen.ok()?.contents;
+        let with_data = observed.into_iter().filter_map(|(name, observed)| {
+            let contents = observed.ok()?.contents;
             (contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token)).then_some(name)
         });
         with_data.collect()

@@ -330,17 +330,17 @@ async fn upload_binaries(
     directory: &ServerPath,
 ) -> Result<(), BinaryError> {
     let mut files = Vec::new();
-    for (local_path, name) in local_binaries(local)? {
-        let sha256 = sha256_of(&local_path).await?;
-        files.push((local_path, name, sha256));
+    for (from, name) in local_binaries(local)? {
+        let sha256 = sha256_of(&from).await?;
+        files.push((from, name, sha256));
     }
     let desired = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
-    if let (Some(desired), Some((local_path, _, found))) = (desired, files.iter().find(|(_, name, _)| *name == "etcd"))
+    if let (Some(desired), Some((from, _, found))) = (desired, files.iter().find(|(_, name, _)| *name == "etcd"))
         && !desired.eq_ignore_ascii_case(found)
     {
         return Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
-            path: local_path.display().to_string(),
+            path: from.display().to_string(),
             actual: found.clone(),
             expected: desired.clone(),
         });

@@ -501,14 +501,14 @@ impl MemberApply<'_> {
         order: &RestoreInstructions,
         observed: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
-        if let Some(required_minor_version) = order
+        if let Some(needs) = order
             .min_minor_version
-            .filter(|required_minor_version| self.version.major_minor().1 < *required_minor_version)
+            .filter(|needs| self.version.major_minor().1 < *needs)
         {
             return Err(MemberApplyError::VersionOlderThanSnapshot {
                 server: self.member.server.clone(),
                 version: self.version.to_string(),
-                required_minor_version,
+                required_minor_version: needs,
             });
         }
         let executable = binary::executable_path(self.member, self.version, observed)?;

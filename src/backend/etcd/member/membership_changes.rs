@@ -189,7 +189,7 @@ impl MemberApply<'_> {
 
     pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
-        operation: &'static str,
+        what: &'static str,
         voters: &[MemberApi],
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
@@ -202,7 +202,7 @@ impl MemberApply<'_> {
             UnconfirmedListChange::Interrupted => MemberApplyError::Interrupted { is_running: false },
             UnconfirmedListChange::TimedOut(last) => MemberApplyError::MembershipChangeFailed {
                 server: self.member.server.clone(),
-                operation,
+                operation: what,
                 last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
                     member: self.member.server.clone(),
                 }))),

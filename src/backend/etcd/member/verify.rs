@@ -196,53 +196,53 @@ impl MemberApply<'_> {
         let etcd_client = self.etcd_client()?;
         let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
         let first = last.is_none();
-        let servers_to_query = last.map_or_else(
+        let asked = last.map_or_else(
             || {
                 let all = self.topology.servers().keys().map(ToString::to_string);
                 all.filter(in_scope).collect()
             },
             |last| last.servers_to_query,
         );
-        let missing = |servers_to_query, cause| {
+        let missing = |asked, cause| {
             Ok(PeerConnectivity::Missing(MissingConnections {
-                servers_to_query,
+                servers_to_query: asked,
                 cause,
             }))
         };
         let api = match etcd_client.member_api(&self.member.server, HEALTH_CHECK_TIMEOUT).await {
             Ok(api) => api,
             Err(last) if first => return Err(self.no_response_error(host, Duration::ZERO, last).await),
-            Err(last) => return missing(servers_to_query, UnverifiedCause::NoMemberList(last)),
+            Err(last) => return missing(asked, UnverifiedCause::NoMemberList(last)),
         };
         let mark = async {
             if first && !self.exists_in_state {
-                self.write_bootstrapped_markers(&servers_to_query).await;
+                self.write_bootstrapped_markers(&asked).await;
             }
         };
         let (listed, metrics, looked, ()) = tokio::join!(
             api.members(HEALTH_CHECK_TIMEOUT),
-            etcd_client.metrics_by_server(&servers_to_query, HEALTH_CHECK_TIMEOUT),
+            etcd_client.metrics_by_server(&asked, HEALTH_CHECK_TIMEOUT),
             self.measure_clock_and_round_trips(host),
             mark
         );
         let members = match listed {
             Ok(members) => members,
             // The member has responded before, so its machine is probably only busy.
-            Err(last) => return missing(servers_to_query, UnverifiedCause::NoMemberList(last.into())),
+            Err(last) => return missing(asked, UnverifiedCause::NoMemberList(last.into())),
         };
         let names = etcd_client.servers_by_member_id(&members);
-        let (servers_to_query, unverified_members): (Vec<String>, Vec<String>) = names
+        let (asked, unverified_members): (Vec<String>, Vec<String>) = names
             .values()
             .cloned()
             .partition(|name| in_scope(name) && !self.is_server_unreachable(name));
         let reached = pairs::connected_peers_by_name(&active_peers_by_member(&metrics), &names);
-        let mut lacking = pairs::disconnected_pairs(&servers_to_query, &reached);
+        let mut lacking = pairs::disconnected_pairs(&asked, &reached);
         let moving = self.servers_listed_at_old_port(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
         if lacking.is_empty() && self.exists_in_state {
             let (own, others) = (
                 &self.member.server,
-                &servers_to_query.iter().cloned().collect::<BTreeSet<_>>() - &moving,
+                &asked.iter().cloned().collect::<BTreeSet<_>>() - &moving,
             );
             let closed = closed_ports::find_closed_ports_of_member(etcd_client, own, &others)
                 .await
@@ -265,7 +265,7 @@ impl MemberApply<'_> {
             .collect();
         // A server that did not respond is named once, and not for each of the others.
         lines.dedup();
-        missing(servers_to_query, UnverifiedCause::DisconnectedPairs(lines))
+        missing(asked, UnverifiedCause::DisconnectedPairs(lines))
     }
 
     /// The other servers whose members are still listed at their previous ports.

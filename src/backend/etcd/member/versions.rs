@@ -66,16 +66,16 @@ impl VersionInspector<'_> {
         from: Option<u64>,
     ) -> Result<ClusterVersions, RunError> {
         let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-        let reports = match self.etcd_client {
+        let responses = match self.etcd_client {
             Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
             None => Vec::new(),
         };
-        let reports: Vec<MemberVersionReport> = reports
+        let responses: Vec<MemberVersionReport> = responses
             .iter()
             .filter_map(|(name, _, status)| version_report(name == self.server, status))
             .collect();
         let stopped_member_has_newer_data =
-            match from.filter(|_| !reports.iter().any(|report| report.is_changing_member)) {
+            match from.filter(|_| !responses.iter().any(|report| report.is_changing_member)) {
                 Some(from) => {
                     let script = self.data_scan_script("looking for the version of the member's data");
                     let script = script
@@ -86,8 +86,8 @@ impl VersionInspector<'_> {
                 None => false,
             };
         Ok(ClusterVersions {
-            unresponsive_count: servers.len().saturating_sub(reports.len()),
-            reports,
+            unresponsive_count: servers.len().saturating_sub(responses.len()),
+            reports: responses,
             stopped_member_has_newer_data,
         })
     }

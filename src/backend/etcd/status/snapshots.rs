@@ -39,14 +39,11 @@ impl ScheduledSnapshotsStatus {
                 revision: name.revision,
             })
         };
-        let (mut snapshot_count, mut newest_snapshot) = (0, None::<NewestSnapshot>);
+        let (mut snapshot_count, mut newest) = (0, None::<NewestSnapshot>);
         for file in output.values("snapshot").filter_map(file) {
             snapshot_count += 1;
-            if newest_snapshot
-                .as_ref()
-                .is_none_or(|newest_snapshot| newest_snapshot.path < file.path)
-            {
-                newest_snapshot = Some(file);
+            if newest.as_ref().is_none_or(|newest| newest.path < file.path) {
+                newest = Some(file);
             }
         }
         let failed = output.value("snapshots.failed").map(|why| match why {
@@ -68,7 +65,7 @@ impl ScheduledSnapshotsStatus {
         Some(Self {
             directory,
             snapshot_count,
-            newest_snapshot,
+            newest_snapshot: newest,
             newest_in_bucket_taken_at: copied.map(|name| name.taken_at_rfc3339()),
             error: idle.or(failed).or(uncopied).or(undeleted),
         })

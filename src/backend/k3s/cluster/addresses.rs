@@ -26,16 +26,18 @@ impl DecodedK3sCluster {
     ) -> BTreeMap<String, MemberPresence> {
         let cluster = &self.cluster;
         let observed = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
-            let seen = observe(&host, cluster).await?;
-            let is_own = seen.contents.cluster_id.as_deref() == Some(cluster.id());
-            let node_ip = seen.k3s_option("node-ip").filter(|_| is_own);
+            let observed = observe(&host, cluster).await?;
+            let is_own = observed.contents.cluster_id.as_deref() == Some(cluster.id());
+            let node_ip = observed.k3s_option("node-ip").filter(|_| is_own);
             Ok(MemberPresence::from_contents(
-                &seen.contents,
+                &observed.contents,
                 node_ip.and_then(|text| text.parse().ok()),
             ))
         });
         let observed = observed.await.into_iter();
-        observed.filter_map(|(name, seen)| Some((name, seen.ok()?))).collect()
+        observed
+            .filter_map(|(name, observed)| Some((name, observed.ok()?)))
+            .collect()
     }
 
     /// Returns a server's member address, if that is an extra address on its loopback interface.

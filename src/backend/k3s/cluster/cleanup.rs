@@ -132,15 +132,15 @@ pub(crate) async fn find_translation_user(
         host.run_checked(script).await
     })
     .await;
-    let running_on_servers = asked.into_iter().filter(|(_, observed)| {
+    let running = asked.into_iter().filter(|(_, observed)| {
         observed
             .as_ref()
             .is_ok_and(|observed| !ServiceState::main_unit(observed).is_stopped())
     });
-    let running_on_servers: Vec<String> = running_on_servers.map(|(name, _)| name).collect();
-    (!running_on_servers.is_empty()).then(|| TranslationUser {
+    let running: Vec<String> = running.map(|(name, _)| name).collect();
+    (!running.is_empty()).then(|| TranslationUser {
         service: service.to_owned(),
-        running_on_servers,
+        running_on_servers: running,
     })
 }
 

@@ -12,9 +12,9 @@ impl K3sClusterBackend<'_> {
         let (Some(before), cluster) = (self.prior, &self.decoded.cluster) else {
             return;
         };
-        let reached = staying.iter().filter_map(|(name, seen)| {
-            let seen = seen.as_ref().ok()?;
-            Some((name.as_str(), (&seen.contents, seen.peer_ca_pem.as_deref())))
+        let reached = staying.iter().filter_map(|(name, observed)| {
+            let observed = observed.as_ref().ok()?;
+            Some((name.as_str(), (&observed.contents, observed.peer_ca_pem.as_deref())))
         });
         let own = servers_with_recognized_data(cluster.id(), staying.len(), &reached.collect());
         // A server that is new in the map had no member.

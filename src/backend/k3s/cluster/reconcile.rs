@@ -98,10 +98,12 @@ fn to_decision_input(
 }
 
 impl K3sClusterBackend<'_> {
-    pub(crate) fn cluster_change(&self, needs_new_permit: bool) -> ClusterChange {
+    pub(crate) fn cluster_change(&self, stranded: bool) -> ClusterChange {
         ClusterChange {
             kind: match self.decoded.translation {
-                Some(_) => ClusterKind::K3s { needs_new_permit },
+                Some(_) => ClusterKind::K3s {
+                    needs_new_permit: stranded,
+                },
                 None => ClusterKind::K3sWithoutEtcd,
             },
             token: self.decoded.cluster.id().to_owned(),
@@ -109,7 +111,7 @@ impl K3sClusterBackend<'_> {
             prior_state: self.prior.map(|before| cluster::PriorClusterState {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
-                needs_new_permits: needs_new_permit,
+                needs_new_permits: stranded,
                 is_recovering: false,
             }),
             // k3s has no preflight of the network and the disks.
@@ -301,10 +303,10 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn observe(&self, _: &BTreeSet<String>) -> FleetObservations {
-        let removed_servers = self.cluster_of_removed_servers();
-        let (mut desired_servers, removed_servers) = tokio::join!(
+        let leaving = self.cluster_of_removed_servers();
+        let (mut desired_servers, leaving) = tokio::join!(
             self.observe_servers(&self.decoded.cluster),
-            self.observe_servers(&removed_servers)
+            self.observe_servers(&leaving)
         );
         self.recognize_own_data(&mut desired_servers).await;
         let reached = desired_servers
@@ -313,7 +315,7 @@ impl Backend for K3sClusterBackend<'_> {
         self.lock_observations().extend(reached);
         FleetObservations {
             desired_servers,
-            removed_servers,
+            removed_servers: leaving,
         }
     }
 

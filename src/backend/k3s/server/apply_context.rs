@@ -231,15 +231,12 @@ impl K3sServerApply<'_> {
                 match self.session().once_per_run.record_refusal(&server) {
                     Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
-                        let members_down = self.other_members_down().await;
+                        let down = self.other_members_down().await;
                         let cause = self
                             .private_network_down_error()
                             .await
                             .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
-                        not_now(
-                            k3s_refusal_message(&refusal, &members_down) + &cause.unwrap_or_default(),
-                            members_down,
-                        )
+                        not_now(k3s_refusal_message(&refusal, &down) + &cause.unwrap_or_default(), down)
                     }
                 }
             }

@@ -78,15 +78,14 @@ pub(super) async fn install_binary(
         InstallModel {
             upload: Some(local), ..
         } => {
-            let binary_checksum =
-                local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
-            check_checksum(install, local, Some(&binary_checksum)).map_err(&failed)?;
-            let to = binary_path_for_checksum(&binary_checksum);
+            let checksum = local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
+            check_checksum(install, local, Some(&checksum)).map_err(&failed)?;
+            let to = binary_path_for_checksum(&checksum);
             let upload = Upload {
                 local_path: local.into(),
                 remote_path: create_binary_dir(host, &to).await?,
                 mode: 0o755,
-                sha256: binary_checksum,
+                sha256: checksum,
                 skip_if_present: true,
             };
             host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
@@ -94,18 +93,18 @@ pub(super) async fn install_binary(
         }
         InstallModel {
             url: Some(url),
-            sha256: Some(binary_checksum),
+            sha256: Some(checksum),
             ..
         } => {
-            let (binary_checksum, to) = (
-                binary_checksum.to_ascii_lowercase(),
-                binary_path_for_checksum(&binary_checksum.to_ascii_lowercase()),
+            let (checksum, to) = (
+                checksum.to_ascii_lowercase(),
+                binary_path_for_checksum(&checksum.to_ascii_lowercase()),
             );
             let place = create_binary_dir(host, &to).await?;
             fetch(format!(
                 "fetch_k3s {} {} {}",
                 quote(url),
-                quote(&binary_checksum),
+                quote(&checksum),
                 quote(&place)
             ))
             .await?;
@@ -126,17 +125,17 @@ pub(super) async fn install_binary(
     };
     let K3sInstallation {
         version: found,
-        non_root_writable_path,
-        binary_checksum,
+        non_root_writable_path: loose,
+        binary_checksum: checksum,
         ..
     } = observe_installation(host, server, &path).await?;
-    if let Some(non_root_writable_path) = non_root_writable_path {
+    if let Some(loose) = loose {
         return Err(failed(format!(
-            "a user other than root can modify the binary at {path}, which runs as root ({non_root_writable_path}). Make the binary and its parent directories writable \
+            "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
              only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
         )));
     }
-    check_checksum(install, &path, binary_checksum.as_deref()).map_err(&failed)?;
+    check_checksum(install, &path, checksum.as_deref()).map_err(&failed)?;
     match (found, &server.version) {
         (None, _) => Err(failed(format!(
             "there is no k3s binary at {path}. Correct `install`, and apply again"
@@ -147,7 +146,7 @@ pub(super) async fn install_binary(
         (Some(version), _) => Ok(K3sBinary {
             path,
             version,
-            checksum: binary_checksum,
+            checksum,
         }),
     }
 }

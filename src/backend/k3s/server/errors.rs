@@ -146,9 +146,7 @@ impl K3sApplyError {
     pub(crate) fn code(&self) -> &'static str {
         let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
-            Self::VersionChangeRefused { refusal: misstep, .. } | Self::VersionSkew { refusal: misstep, .. } => {
-                return misstep.into();
-            }
+            Self::VersionChangeRefused { refusal, .. } | Self::VersionSkew { refusal, .. } => return refusal.into(),
             Self::RequirementMissing { requirement, .. } => return requirement.into(),
             Self::WrongToken(mismatch) => return mismatch.into(),
             Self::NotChanged { code: Some(code), .. } | Self::SharedOptionsDiffer { code, .. } => return code,

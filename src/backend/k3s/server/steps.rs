@@ -139,7 +139,7 @@ impl<'a> K3sServerApply<'a> {
 
     pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
-        operation: &'static str,
+        what: &'static str,
         survey: &Survey,
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
@@ -153,7 +153,7 @@ impl<'a> K3sServerApply<'a> {
             UnconfirmedListChange::Interrupted => ConnectionError::Interrupted.into(),
             UnconfirmedListChange::TimedOut(last) => K3sApplyError::MembershipChangeFailed {
                 server: self.server.server.clone(),
-                operation,
+                operation: what,
                 last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
                     member: self.server.server.clone(),
                 }))),

@@ -223,17 +223,14 @@ impl<'a> ObservedCluster<'a> {
         // A member with copied data takes part under another member's ID, so it does not count as this server's member.
         let copied =
             status.and_then(|status| detect_copied_data(name.as_str(), status.member_id, &self.server_names_by_id));
-        let unhealthy_reason = copied.map(|damage| damage.to_string());
-        let unhealthy_reason = unhealthy_reason
-            .or_else(|| probe.status_error.clone())
-            .or_else(no_quorum);
-        let unhealthy_reason = unhealthy_reason.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
+        let unhealthy = copied.map(|damage| damage.to_string());
+        let unhealthy = unhealthy.or_else(|| probe.status_error.clone()).or_else(no_quorum);
+        let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
         let apart = member_id.is_some()
             && self
                 .majority_status
                 .is_some_and(|agreed| probe.has_separate_quorum_from(agreed.leader_id));
-        let unhealthy_reason =
-            unhealthy_reason.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
+        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = CERTIFICATE_FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(probe.server.certificates.get(*file)?).ok()?.not_after;
             Some((
@@ -249,7 +246,7 @@ impl<'a> ObservedCluster<'a> {
                 .filter(|_| probe.server_error.is_none() && !active),
             log_command: manual_commands::show_log(&unit_name(self.topology.cluster_name())),
             stop_command: Distribution::Etcd.stop_member_command(self.topology.cluster_name().as_str()),
-            unhealthy_reason,
+            unhealthy_reason: unhealthy,
             writes_are_stalled: probe.writes_hang_while_reads_work,
             member_id,
             role: self.member_list.map(listed),

@@ -96,10 +96,10 @@ impl Tunnel {
             healthy = forward.wait_for_healthy_member() => healthy,
             () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
-        if let Err(reason) = healthy {
+        if let Err(why) = healthy {
             // This is only a warning: a plan opens the tunnel too, and that may be the plan that brings the members
             // back.
-            diagnostics.push(Warning::NoHealthyMember { reason }.into());
+            diagnostics.push(Warning::NoHealthyMember { reason: why }.into());
         }
         let private = config.known(TUNNEL.unix_socket()) == Some(true);
         if tls.is_none() && !private {

@@ -137,8 +137,8 @@ async fn observe_servers(
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
     let looked = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |_, host| async move {
-        let sight = foreign_service::observe_foreign_service(&host, name, service, None).await?;
-        Ok((PresentedHostKeys::with_machine_revision(&host).await?, sight))
+        let observation = foreign_service::observe_foreign_service(&host, name, service, None).await?;
+        Ok((PresentedHostKeys::with_machine_revision(&host).await?, observation))
     })
     .await;
     let mut observed = BTreeMap::new();

@@ -42,7 +42,7 @@ pub(super) fn reconcile_diagnostics(
             .collect();
     match &done.error {
         None | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::OldMembersNotRemoved(_)) => {}
-        Some(ReconcileClusterError::SnapshotUnusable(message)) => diagnostics.push(unusable_snapshot_error(message)),
+        Some(ReconcileClusterError::SnapshotUnusable(why)) => diagnostics.push(unusable_snapshot_error(why)),
         Some(ReconcileClusterError::WrongServerLocations(wrong)) => {
             diagnostics.push(match other_cluster_tokens(wrong) {
                 Some(tokens) => other_cluster_files_error(change.topology.cluster_name(), &tokens),
@@ -84,9 +84,9 @@ pub(super) fn reconcile_diagnostics(
         diagnostics = diagnostics.with_default_code(loop_error.into());
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.preflight_report));
-    for (name, message) in &done.failed_snapshot_uploads {
+    for (name, why) in &done.failed_snapshot_uploads {
         let text = format!(
-            "The snapshot could not be copied to the server: {message}. The cluster was not restored. Correct the cause, and apply again."
+            "The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again."
         );
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_path(name)));
     }
@@ -111,13 +111,13 @@ fn server_path(server: &str) -> Path {
     CLUSTER.servers().entry_path(server)
 }
 
-fn server_not_written_warning(server: &str, ServerFailure { cause, message }: &ServerFailure) -> Diagnostic {
+fn server_not_written_warning(server: &str, ServerFailure { cause, message: why }: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost may or may not have run.
     let may_have_been_written = matches!(cause, FailureCause::ConnectionLost);
     Warning::ServerNotWritten {
         server,
         may_have_been_written,
-        reason: message,
+        reason: why,
     }
     .into()
 }
@@ -267,13 +267,11 @@ pub(super) fn cleanup_diagnostics<'a>(
             reason,
         })
         .into(),
-        CleanupOutcome::Failed(reason) => {
+        CleanupOutcome::Failed(why) => {
             let summary = format!("Server {server} could not be cleaned up");
-            Diagnostic::error(summary, reason.as_str())
-                .at(server_path(server))
-                .into()
+            Diagnostic::error(summary, why.as_str()).at(server_path(server)).into()
         }
-        CleanupOutcome::Skipped(reason) => cleanup_skipped_error(server, reason).into(),
+        CleanupOutcome::Skipped(why) => cleanup_skipped_error(server, why).into(),
     });
     let mut diagnostics = Diagnostics::new();
     reported.for_each(|reported| diagnostics.append(reported));

@@ -80,9 +80,9 @@ pub(super) fn plan_measurements(
     if !measures {
         set_timing(planned, timing_for_unset_attributes(prior, config, longest), config);
     }
-    let lowered = config.known(CLUSTER.election_timeout()).filter(|configured_ms| {
-        *configured_ms < i64::from(timing::MIN_ELECTION_TIMEOUT_MS)
-            && before.is_some_and(|before| *configured_ms < i64::from(before.election_timeout_ms))
+    let lowered = config.known(CLUSTER.election_timeout()).filter(|chosen| {
+        *chosen < i64::from(timing::MIN_ELECTION_TIMEOUT_MS)
+            && before.is_some_and(|before| *chosen < i64::from(before.election_timeout_ms))
     });
     match lowered {
         Some(configured_ms) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into()),

@@ -159,7 +159,7 @@ fn plan_bootstrap_attributes(
         planned.set(CLUSTER.founding(), PERMITS_ISSUED);
         return;
     }
-    let old_servers = prior
+    let before = prior
         .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
     let after = planned
@@ -168,21 +168,21 @@ fn plan_bootstrap_attributes(
     // If in doubt, treat the cluster as bootstrapped.
     if bootstrapped != Some(false) {
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
-        if let (Some(old_servers), Some(after)) = (&old_servers, &after)
-            && !old_servers.iter().any(|name| after.contains(name))
+        if let (Some(before), Some(after)) = (&before, &after)
+            && !before.iter().any(|name| after.contains(name))
             && !recovery::pending_recovery(prior, planned).is_some_and(|recovery| recovery.is_rollback())
         {
             let renames_machines = renames_a_machine(prior, planned);
             diagnostics.push(
                 ClusterRefusal::ClusterAllServersChanged {
-                    old_servers,
+                    old_servers: before,
                     renames_machines,
                 }
                 .into(),
             );
         }
     }
-    if bootstrapped != Some(true) && old_servers != after {
+    if bootstrapped != Some(true) && before != after {
         // Only the servers show whether the cluster has been bootstrapped since, or gets permits for other initial
         // members.
         planned.set(CLUSTER.founders(), Value::Unknown);

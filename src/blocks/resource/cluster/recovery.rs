@@ -57,8 +57,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
         if let Some(survivor) = survivor.filter(|survivor| !servers.contains_key(*survivor)) {
             return Some(ClusterRefusal::RecoverySurvivorNotInServers { survivor }.into());
         }
-        if let Some(server) = lost.iter().find(|server| servers.contains_key(*server)) {
-            return Some(ClusterRefusal::RecoveryLostServerInServers { server }.into());
+        if let Some(name) = lost.iter().find(|name| servers.contains_key(*name)) {
+            return Some(ClusterRefusal::RecoveryLostServerInServers { server: name }.into());
         }
     }
     // The acknowledgement of a rollback names the token, which only a plan has.
@@ -199,11 +199,11 @@ pub(super) fn plan_recovery(
                 diagnostics.push(ClusterRefusal::RecoveryUnknownServer { server }.into());
             }
         }
-        if let Some(server) = before
+        if let Some(name) = before
             .difference(&after)
-            .find(|server| !recovery.lost_servers.contains(*server))
+            .find(|name| !recovery.lost_servers.contains(*name))
         {
-            diagnostics.push(ClusterRefusal::RecoveryRemovedServerNotLost { server }.into());
+            diagnostics.push(ClusterRefusal::RecoveryRemovedServerNotLost { server: name }.into());
         }
     }
     let own = config.known(CLUSTER.token());

@@ -58,7 +58,7 @@ impl ClusterResource {
         let names = observed
             .values()
             .flatten()
-            .flat_map(|seen| seen.peer_addresses.keys().cloned())
+            .flat_map(|observed| observed.peer_addresses.keys().cloned())
             .collect();
         let kept = unknown_hosts_entries::host_names_to_keep(&self.connections, asked, topology, names).await;
         for seen in observed.values_mut().flatten() {
@@ -118,11 +118,11 @@ impl ClusterResource {
         state.set(CLUSTER.failure_domains(), failure_domains::attribute_value(topology));
         state.set(CLUSTER.links(), links::links_attribute_value(topology));
         measurements::record_in_session(&self.connections, &state);
-        let has_own_member = observed.iter().filter(|(_, seen)| {
-            let is_own = |seen: &ServerObservation| {
-                !seen.adoption_is_unfinished && seen.contents.cluster_token.as_deref() == Some(cluster.token())
+        let has_own_member = observed.iter().filter(|(_, observed)| {
+            let is_own = |observed: &ServerObservation| {
+                !observed.adoption_is_unfinished && observed.contents.cluster_token.as_deref() == Some(cluster.token())
             };
-            cluster.adopted_from.is_some() && seen.as_ref().is_ok_and(is_own)
+            cluster.adopted_from.is_some() && observed.as_ref().is_ok_and(is_own)
         });
         private
             .adopted_servers
@@ -144,20 +144,22 @@ impl ClusterResource {
         ));
         let shown = observed
             .iter()
-            .filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.token_and_cas())));
+            .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.token_and_cas())));
         session.observations.record_tokens_and_cas(shown.collect());
         session.observations.record_no_server_has_data(
             !awaits_adoption
-                && observed
-                    .values()
-                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.contents.member_data_dir.is_none())),
+                && observed.values().all(|observed| {
+                    observed
+                        .as_ref()
+                        .is_ok_and(|observed| observed.contents.member_data_dir.is_none())
+                }),
         );
-        let machines = observed.iter().map(|(name, seen)| {
-            let holds = seen
+        let machines = observed.iter().map(|(name, observed)| {
+            let holds = observed
                 .as_ref()
-                .map_or(RefreshedContents::Unreachable, |seen| match &seen.contents {
+                .map_or(RefreshedContents::Unreachable, |observed| match &observed.contents {
                     holding if holding.member_data_dir.is_some() => RefreshedContents::MemberData,
-                    holding if holding.cluster_token.is_some() || !seen.peer_addresses.is_empty() => {
+                    holding if holding.cluster_token.is_some() || !observed.peer_addresses.is_empty() => {
                         RefreshedContents::FilesWithoutData
                     }
                     _ => RefreshedContents::NoClusterFiles,

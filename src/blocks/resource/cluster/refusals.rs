@@ -90,11 +90,11 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
             }
-            ClusterRefusal::ClusterIdentityChanged { attribute, old_value: old_servers } => {
-                let old_servers = old_servers.map_or_else(String::new, |old_servers| format!(" ({old_servers:?})"));
+            ClusterRefusal::ClusterIdentityChanged { attribute, old_value: before } => {
+                let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
                 let detail = format!(
                     "The configuration changes {attribute}, but the members of the cluster are running and hold data. A different {attribute} would make it a \
-                     different, empty cluster. This step changed nothing. Set {attribute} back to its previous value{old_servers}. To run a second cluster, add another \
+                     different, empty cluster. This step changed nothing. Set {attribute} back to its previous value{before}. To run a second cluster, add another \
                      etcd_cluster, with its own name, servers and ports."
                 );
                 Diagnostic::error("The identity of a running cluster can't be changed", detail).at(attribute)
@@ -146,25 +146,25 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
-            ClusterRefusal::ServerStillInUse { server: name } => {
+            ClusterRefusal::ServerStillInUse { server } => {
                 let detail = format!(
-                    "This run tried to remove server {name} from the cluster, but the server's member has not left. The member on server {name} is running \
-                     and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {name} in `servers`, \
+                    "This run tried to remove server {server} from the cluster, but the server's member has not left. The member on server {server} is running \
+                     and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {server} in `servers`, \
                      remove the member in one apply, and remove the server in the next. This is needed with `create_before_destroy`, where Terraform \
-                     deletes members last.\n\nIf the member is in no Terraform state, keep server {name} in `servers` and add its etcd_member: `terraform \
+                     deletes members last.\n\nIf the member is in no Terraform state, keep server {server} in `servers` and add its etcd_member: `terraform \
                      apply` takes the member over.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("The cluster is still in use on server {name}");
-                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
+                let summary = format!("The cluster is still in use on server {server}");
+                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            ClusterRefusal::ServerStillHoldsData { server: name, directory } => {
+            ClusterRefusal::ServerStillHoldsData { server, directory } => {
                 let detail = format!(
-                    "{directory} on server {name} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
-                     or is in no Terraform state. Put server {name} back into `servers` with an etcd_member on it, and apply. Remove the server \
+                    "{directory} on server {server} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
+                     or is in no Terraform state. Put server {server} back into `servers` with an etcd_member on it, and apply. Remove the server \
                      after other members have joined. If you don't need the data, move the directory away.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("Server {name} still holds data of the cluster");
-                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(name))
+                let summary = format!("Server {server} still holds data of the cluster");
+                Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(server))
             }
             ClusterRefusal::RecoverySurvivorNotInServers { survivor } => {
                 let detail = format!(
@@ -173,9 +173,9 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 invalid_recovery_error(detail).at(CLUSTER.recovery().survivor())
             }
-            ClusterRefusal::RecoveryLostServerInServers { server: name } => {
+            ClusterRefusal::RecoveryLostServerInServers { server } => {
                 let detail = format!(
-                    "{name:?} is listed in `recovery.lost`, but is also in `servers`. If the cluster is still to be recovered, remove the server \
+                    "{server:?} is listed in `recovery.lost`, but is also in `servers`. If the cluster is still to be recovered, remove the server \
                      from `servers`, together with its `etcd_server` and `etcd_member`. If the cluster has been recovered already, remove `recovery` \
                      from the configuration."
                 );
@@ -209,13 +209,13 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     snapshot, use `restore`.";
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
             }
-            ClusterRefusal::RecoveryUnknownServer { server: name } => invalid_recovery_error(format!(
-                "{name:?} was not a server of the cluster. Correct the name in `recovery`."
+            ClusterRefusal::RecoveryUnknownServer { server } => invalid_recovery_error(format!(
+                "{server:?} was not a server of the cluster. Correct the name in `recovery`."
             ))
             .at(CLUSTER.recovery().survivor()),
-            ClusterRefusal::RecoveryRemovedServerNotLost { server: name } => {
+            ClusterRefusal::RecoveryRemovedServerNotLost { server } => {
                 let detail = format!(
-                    "{name:?} is removed from `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
+                    "{server:?} is removed from `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
                      `lost`. Otherwise keep it in `servers`, and remove it in a later apply."
                 );
                 invalid_recovery_error(detail).at(CLUSTER.recovery().lost())

@@ -104,12 +104,12 @@ fn plan_for_existing_cluster(
     }
     if before == after {
         // Each server has recorded which etcd version its snapshot needs, and checks that.
-        let size_bytes = prior
+        let size = prior
             .known(CLUSTER.restored().size())
-            .and_then(|size_bytes| u64::try_from(size_bytes).ok());
+            .and_then(|size| u64::try_from(size).ok());
         return (
-            size_bytes.map(|size_bytes| PlannedRestore {
-                size_bytes,
+            size.map(|size| PlannedRestore {
+                size_bytes: size,
                 min_minor_version: None,
                 is_rollback: false,
             }),

@@ -54,12 +54,12 @@ pub(super) async fn plan_rollback(
         }
         _ => {}
     }
-    let (file, lost_servers) = match recovery::pending_recovery(prior, planned) {
+    let (file, lost) = match recovery::pending_recovery(prior, planned) {
         Some(PlannedRecovery {
             source: RecoverySource::Snapshot(file),
-            lost_servers,
+            lost_servers: lost,
             ..
-        }) if stores.can_fetch(&file) => (file, lost_servers),
+        }) if stores.can_fetch(&file) => (file, lost),
         _ => return Err(ClusterRefusal::RollbackValuesUnknown.into()),
     };
     let fetched = stores.fetch(&file).await;
@@ -80,11 +80,17 @@ pub(super) async fn plan_rollback(
         || before.keys().cloned().collect(),
         |after| servers_with_new_ssh_route(&before, &after),
     );
-    let unseen: BTreeSet<&str> = lost_servers.union(&moved).map(String::as_str).collect();
-    let needed = quorum(before.keys().chain(&lost_servers).collect::<BTreeSet<_>>().len());
+    let unseen: BTreeSet<&str> = lost.union(&moved).map(String::as_str).collect();
+    let needed = quorum(before.keys().chain(&lost).collect::<BTreeSet<_>>().len());
     if unseen.len() >= needed {
-        let lost_servers = (lost_servers.len() >= needed).then(|| lost_servers.iter().map(String::as_str).collect());
-        warnings.push(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into());
+        let lost = (lost.len() >= needed).then(|| lost.iter().map(String::as_str).collect());
+        warnings.push(
+            Warning::OldMachinesMayFormQuorum {
+                cluster,
+                lost_servers: lost,
+            }
+            .into(),
+        );
     }
     let restore = PlannedRestore {
         size_bytes: facts.size,

@@ -292,9 +292,12 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
-            Warning::OldMachinesMayFormQuorum { cluster, lost_servers } => {
-                let who = match lost_servers {
-                    Some(lost_servers) => format!("The lost servers {} are", lost_servers.join(", ")),
+            Warning::OldMachinesMayFormQuorum {
+                cluster,
+                lost_servers: lost,
+            } => {
+                let who = match lost {
+                    Some(lost) => format!("The lost servers {} are", lost.join(", ")),
                     None => "If new machines have taken the names of servers, the old machines may be".to_owned(),
                 };
                 let detail = format!(
@@ -323,12 +326,12 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerNotCleanedUp {
                 cluster,
-                server,
+                server: name,
                 reason,
             } => {
                 let layout = ClusterName::parse(cluster)
                     .ok()
-                    .and_then(|server| Layout::new(&server, None).ok());
+                    .and_then(|name| Layout::new(&name, None).ok());
                 let command = layout
                     .map(|layout| manual_cleanup::cleanup_command(&layout))
                     .unwrap_or_default();
@@ -337,14 +340,11 @@ impl From<Warning<'_>> for Diagnostic {
                      {reason}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \
                      member there, as root. If there is no such warning, run:\n\n  {command}"
                 );
-                Diagnostic::warning(code, format!("Server {server} was not cleaned up"), detail)
+                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
-            Warning::ServerOfAnotherCluster {
-                server,
-                token: current_token,
-            } => {
+            Warning::ServerOfAnotherCluster { server, token } => {
                 let detail = format!(
-                    "The server belongs to a different cluster with the same name, whose token is {current_token:?}. The files of that cluster were not \
+                    "The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
                         touched. No action is needed if you expect that cluster on {server}. Otherwise check whether the server's addresses lead to the \
                         right machine."
                 );
@@ -393,11 +393,11 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "New certificates may lack some names of members", detail)
             }
-            Warning::AdoptionOptionsDiffer { lines: messages } => {
+            Warning::AdoptionOptionsDiffer { lines } => {
                 let detail = format!(
                     "One `config` for all members would change these options. A member can't start with an address of another server. Give each member \
                      its own value, for example from a map by `each.key`:\n\n  {}",
-                    messages.join("\n  ")
+                    lines.join("\n  ")
                 );
                 Diagnostic::warning(code, "The members' options differ", detail)
             }

@@ -106,12 +106,12 @@ fn shadowed_address_error(
 ) -> Option<Diagnostic> {
     let known = before.translation.as_ref()?.servers_shadowing_a_neighbor();
     let mut all = now.translation.as_ref()?.servers_shadowing_a_neighbor().into_iter();
-    let (address_owner, server, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
-    let (address_owner, server) = (address_owner.as_str(), server.as_str());
+    let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
+    let (holder, name) = (holder.as_str(), name.as_str());
     Some(
         K3sClusterRefusal::PrivateAddressIsMemberAddress {
-            server,
-            address_owner,
+            server: name,
+            address_owner: holder,
             address,
         }
         .into(),

@@ -37,8 +37,8 @@ pub(super) fn reconcile_errors(
         ReconcileClusterError::NewPathClosed(_)
         | ReconcileClusterError::NotListeningOnNewAddress(_)
         | ReconcileClusterError::QuorumOnOldMachines(_) => {
-            let blocked_addresses = (&before.servers, &cluster.servers);
-            address_change::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, blocked_addresses)
+            let servers = (&before.servers, &cluster.servers);
+            address_change::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, servers)
                 .into_iter()
                 .collect()
         }
@@ -62,7 +62,7 @@ pub(super) fn reconcile_errors(
 /// The errors and warnings about individual servers after a create or update: data moved aside, skipped or failed
 /// writes, and cleanups.
 pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
-    let at = |server: &str| K3S_CLUSTER.servers().entry_path(server);
+    let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
     let mut all: Diagnostics =
         earlier_cluster::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
             .into_iter()
@@ -71,12 +71,12 @@ pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &Cluste
         let reason = &failure.message;
         all.push(Warning::ServerNotWritten { server, reason }.into());
     }
-    for (server, failure) in &done.failed_writes {
+    for (name, failure) in &done.failed_writes {
         let detail = format!(
             "The address translation (nftables) could not be set up on the server: {}",
             failure.message
         );
-        all.push(Diagnostic::error(format!("Server {server} is not ready"), detail).at(at(server)));
+        all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
     all.append(server_removal::cleanup_diagnostics(cluster, &done.cleanup_outcomes));
     all
@@ -131,13 +131,13 @@ fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemo
 pub(super) fn service_running_error(
     TranslationUser {
         service,
-        running_on_servers,
+        running_on_servers: running,
     }: TranslationUser,
 ) -> Diagnostic {
     let service = &service;
     K3sClusterRefusal::ServiceRunning {
         service,
-        servers: running_on_servers,
+        servers: running,
     }
     .into()
 }

@@ -79,10 +79,10 @@ impl K3sClusterResource {
             private: private.clone(),
             diagnostics,
         };
-        for server in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
-            if planned.get(server).is_unknown() {
+        for name in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
+            if planned.get(name).is_unknown() {
                 match random_hex_token() {
-                    Ok(text) => planned.set(server, text),
+                    Ok(text) => planned.set(name, text),
                     Err(diagnostic) => return refused(diagnostic.into()),
                 }
             }
@@ -164,8 +164,8 @@ impl K3sClusterResource {
             diagnostics.push(Warning::NoNftablesRulesForPods { server, reason }.into());
         }
         diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
-        for server in done.unreachable_servers.keys() {
-            session.once_per_run.should_report(&skipped_write_warning_key(server));
+        for name in done.unreachable_servers.keys() {
+            session.once_per_run.should_report(&skipped_write_warning_key(name));
         }
         if done.needs_new_permits {
             planned.set(K3S_CLUSTER.founding(), NEEDS_NEW_PERMITS);
@@ -180,9 +180,9 @@ impl K3sClusterResource {
             );
         }
         if let Some(previous) = previous {
-            let is_cleared = |server: &str| {
+            let is_cleared = |name: &str| {
                 done.cleanup_outcomes.iter().any(|(one, left)| {
-                    one == server && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
+                    one == name && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
                 })
             };
             previous
@@ -316,13 +316,13 @@ impl Resource for K3sClusterResource {
         if !config.get(K3S_CLUSTER.token_wo()).is_null() {
             planned.set(K3S_CLUSTER.token(), Value::Null);
         }
-        for attribute in [
+        for name in [
             K3S_CLUSTER.addresses(),
             K3S_CLUSTER.links(),
             K3S_CLUSTER.rules(),
             K3S_CLUSTER.urls(),
         ] {
-            planned.set(attribute, Value::Unknown);
+            planned.set(name, Value::Unknown);
         }
         diagnostics.extend(agent_token::plan_token_id(&prior, &mut planned));
         match prior.is_null() {

@@ -39,19 +39,20 @@ impl K3sClusterResource {
         let mut unreachable = BTreeMap::new();
         for (name, outcome) in &observed {
             match outcome {
-                Ok(seen) if decoded.translation.is_some() => {
+                Ok(observed) if decoded.translation.is_some() => {
                     if let Some(address) = decoded
                         .loopback_member_address(name)
-                        .filter(|_| seen.member_address_is_blocked)
+                        .filter(|_| observed.member_address_is_blocked)
                     {
                         diagnostics.push(Warning::MemberAddressBlocked { server: name, address }.into());
                     }
-                    let mut drift = links::drift_warnings(name, &seen.stopped_link_units, seen.link_keys_need_rotation);
+                    let mut drift =
+                        links::drift_warnings(name, &observed.stopped_link_units, observed.link_keys_need_rotation);
                     let (service, server) = (decoded.reconnect_service(), name.as_str());
                     let unit = reconnect::unit_name(&service.name);
-                    if service.drift(&seen.reconnect_service).is_some() {
+                    if service.drift(&observed.reconnect_service).is_some() {
                         drift.push(Warning::ReconnectServiceDrift { server: name, unit }.into());
-                    } else if let Some(failure) = service.failure(&seen.reconnect_service) {
+                    } else if let Some(failure) = service.failure(&observed.reconnect_service) {
                         let distribution = Distribution::K3s;
                         diagnostics.push(
                             MemberWarning::SilentConnectionsNotClosed {
@@ -64,7 +65,7 @@ impl K3sClusterResource {
                         );
                     }
                     // Without rules in the state, the plan has an update.
-                    let active = seen
+                    let active = observed
                         .active_nft_rules
                         .as_deref()
                         .filter(|_| drift.is_empty())
@@ -72,7 +73,11 @@ impl K3sClusterResource {
                     diagnostics.extend(drift);
                     rules.insert(name.clone(), rules::digest(active).into());
                 }
-                Ok(seen) => match (&decoded.pod_translation, &seen.nftables_problem, &seen.active_nft_rules) {
+                Ok(observed) => match (
+                    &decoded.pod_translation,
+                    &observed.nftables_problem,
+                    &observed.active_nft_rules,
+                ) {
                     (Some(_), Some(reason), _) => {
                         diagnostics.push(Warning::NoNftablesRulesForPods { server: name, reason }.into());
                         rules.insert(name.clone(), rules::NFTABLES_UNAVAILABLE.into());
@@ -117,10 +122,10 @@ impl K3sClusterResource {
             &mut state,
             refreshed,
         ));
-        let machines = observed.iter().map(|(name, seen)| {
-            let holds = seen
+        let machines = observed.iter().map(|(name, observed)| {
+            let holds = observed
                 .as_ref()
-                .map_or(RefreshedContents::Unreachable, |seen| match &seen.contents {
+                .map_or(RefreshedContents::Unreachable, |observed| match &observed.contents {
                     holding if holding.data == DatastoreState::EtcdData => RefreshedContents::MemberData,
                     holding if holding.cluster_id.is_some() => RefreshedContents::FilesWithoutData,
                     _ => RefreshedContents::NoClusterFiles,

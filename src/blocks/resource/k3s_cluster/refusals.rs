@@ -54,35 +54,32 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 )
                 .at(attribute)
             }
-            K3sClusterRefusal::ServiceRunning {
-                service,
-                servers: running,
-            } => {
+            K3sClusterRefusal::ServiceRunning { service, servers } => {
                 let detail = format!(
                     "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
                      service would lose its peers. This step changed nothing. Run `{}` there, and repeat the Terraform command.",
-                    running.join(", "),
+                    servers.join(", "),
                     manual_commands::disable(service)
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
             }
             K3sClusterRefusal::PrivateAddressIsMemberAddress {
-                server: attribute,
+                server,
                 address_owner,
                 address,
             } => {
                 let detail = format!(
-                    "Server {attribute} has the private address {address}. That is still the member address of server {address_owner} in the same network, so {address_owner} \
-                     could not reach {attribute}. This step changed nothing on any server. Give {attribute} a different private address, and apply again.\n\nIf {attribute} has \
+                    "Server {server} has the private address {address}. That is still the member address of server {address_owner} in the same network, so {address_owner} \
+                     could not reach {server}. This step changed nothing on any server. Give {server} a different private address, and apply again.\n\nIf {server} has \
                      to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
-                let summary = format!("Server {attribute} has the member address of server {address_owner}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
+                let summary = format!("Server {server} has the member address of server {address_owner}");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
             K3sClusterRefusal::AddressPoolBlocked { blocked_addresses } => {
                 let lines = blocked_addresses
                     .iter()
-                    .map(|(attribute, address)| format!("\n  {attribute}: {address}"));
+                    .map(|(name, address)| format!("\n  {name}: {address}"));
                 let detail = format!(
                     "These servers can't connect to the member addresses that they would get on their loopback interface:{}\n\nA firewall on the server \
                      drops these packets. Tailscale does that for all of 100.64.0.0/10. No address was changed. Set another range that nothing in your \
@@ -91,24 +88,24 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Servers can't reach the addresses of the pool", detail).at(K3S_CLUSTER.pool())
             }
-            K3sClusterRefusal::ServerStillInUse { server: attribute } => {
+            K3sClusterRefusal::ServerStillInUse { server } => {
                 let detail = format!(
-                    "This run tried to remove server {attribute} from the cluster. k3s is running on server {attribute} and would no longer reach the other servers, so \
+                    "This run tried to remove server {server} from the cluster. k3s is running on server {server} and would no longer reach the other servers, so \
                      the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
                      This is needed with `create_before_destroy`, where Terraform deletes k3s last.\n\nIf it is in no Terraform state, keep the server in \
                      `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("The cluster is still in use on server {attribute}");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
+                let summary = format!("The cluster is still in use on server {server}");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            K3sClusterRefusal::ServerStillHoldsData { server: attribute } => {
+            K3sClusterRefusal::ServerStillHoldsData { server } => {
                 let detail = format!(
-                    "k3s on server {attribute} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
+                    "k3s on server {server} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
                      apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s/server away on that \
                      server.{UNTAINT_ADVICE}"
                 );
-                let summary = format!("Server {attribute} still holds data of the cluster");
-                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(attribute))
+                let summary = format!("Server {server} still holds data of the cluster");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
         };
         error.with_default_code(Some(code))

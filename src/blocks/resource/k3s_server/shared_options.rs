@@ -71,15 +71,15 @@ fn compare_shared_options(
         };
         diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
-    if let Some((other_server, differences)) = others
+    if let Some((other, differences)) = others
         .iter()
-        .map(|(other_server, theirs)| (other_server, own.differences(theirs)))
+        .map(|(other, theirs)| (other, own.differences(theirs)))
         .find(|(_, differences)| !differences.is_empty())
     {
         for one in differences {
             let refusal = K3sServerRefusal::SharedOptionsDiffer {
                 server,
-                other_server,
+                other_server: other,
                 difference: &one,
             };
             diagnostics.push(Diagnostic::from(refusal).at(at(&one)));

@@ -183,11 +183,11 @@ impl From<Warning<'_>> for Diagnostic {
                      Follow the further steps in the documentation of k3s. Then apply this change.";
                 option_change_warning(code, server, difference, advice)
             }
-            Warning::MemberNotObserved { server: name, error } => {
+            Warning::MemberNotObserved { server, error } => {
                 let detail = format!("Keeping the last known state. {error}");
                 Diagnostic::warning(
                     code,
-                    format!("The state of k3s on server {name} could not be read"),
+                    format!("The state of k3s on server {server} could not be read"),
                     detail,
                 )
             }
@@ -209,7 +209,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.install())
             }
             Warning::BinaryReplaced {
-                server: name,
+                server,
                 binary,
                 is_preinstalled,
             } => {
@@ -223,7 +223,7 @@ impl From<Warning<'_>> for Diagnostic {
                     "{binary} differs from the binary that the last apply left on the server. {next} If you did not replace the binary \
                     yourself, find out what did before you apply."
                 );
-                Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail)
+                Diagnostic::warning(code, format!("The k3s binary was replaced on server {server}"), detail)
                     .at(K3S_SERVER.install())
             }
             Warning::UpdatePostponed { server, error } => {

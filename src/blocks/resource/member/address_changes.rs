@@ -41,20 +41,19 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
         // move: etcd learns of it from the member list.
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
-    let previous_peer_ports = before.iter().filter_map(|(name, url)| {
+    let previous_ports = before.iter().filter_map(|(name, url)| {
         let (server, port) = (member.cluster.servers.get(*name)?, host_and_port(url)?.1);
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
-    let previous_peer_ports: BTreeMap<String, u16> = previous_peer_ports.collect();
+    let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
     let public = member.server().and_then(|own| own.public_address.as_deref());
     let own_address_changed =
         private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
     AddressChanges {
         moved_peers,
         own_address_changed,
-        listed_peer_url_may_differ: previous_peer_ports.contains_key(&member.server)
-            || drift::has_peer_url_mismatch(prior),
-        previous_peer_ports,
+        listed_peer_url_may_differ: previous_ports.contains_key(&member.server) || drift::has_peer_url_mismatch(prior),
+        previous_peer_ports: previous_ports,
     }
 }
 

@@ -94,14 +94,14 @@ fn plan_hand_over(
         Ok(place) if desired.is_null() => planned.set(MEMBER.data_dir(), place),
         Ok(_) => {}
     }
-    let repair_commands = observation
+    let commands = observation
         .etc_dir_permissions
         .as_ref()
         .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
-    findings.extend(repair_commands.map(|repair_commands| {
+    findings.extend(commands.map(|commands| {
         MemberBlockRefusal::AdoptionEtcDirUnusable {
             server,
-            repair_commands,
+            repair_commands: commands,
         }
         .into()
     }));
@@ -258,14 +258,14 @@ pub(super) fn other_installation_warnings(
 ) -> Vec<Diagnostic> {
     let server = block.known(MEMBER.server()).unwrap_or_default();
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
-    let directory = block
+    let dir = block
         .known(MEMBER.data_dir())
         .and_then(|data_dir| installation.owned_dir_containing(data_dir));
-    let of_data = directory.map(|directory| Warning::DataInOtherInstallationDir {
+    let of_data = dir.map(|dir| Warning::DataInOtherInstallationDir {
         server,
         cluster,
-        directory,
-        belongs_to_package: installation.has_package && directory == PACKAGE_DATA_DIR,
+        directory: dir,
+        belongs_to_package: installation.has_package && dir == PACKAGE_DATA_DIR,
         data_is_there,
     });
     let path = block.known(MEMBER.binary().host_path());

@@ -44,9 +44,9 @@ pub(super) fn peers_not_dialed_warning(member: &MemberModel, peer_messages: &[St
 /// says "is not up" only if there is no `prior` state, since an existing member may still be running.
 pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
-    let setting = match error {
+    let at = match error {
         MemberApplyError::Binary(_) => MEMBER.binary().to_path(),
-        MemberApplyError::SnapshotScheduleBlocked { setting, .. } => match setting {
+        MemberApplyError::SnapshotScheduleBlocked { setting: at, .. } => match at {
             SnapshotSetting::WholeAttribute => MEMBER.snapshots().to_path(),
             SnapshotSetting::Schedule => MEMBER.snapshots().schedule().to_path(),
             SnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
@@ -96,7 +96,7 @@ pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &Membe
         _ => error.to_string(),
     };
     Diagnostic::error(format!("Member {} {what}", member.server), detail)
-        .at(setting)
+        .at(at)
         .with_default_code(Some(error.code()))
 }
 

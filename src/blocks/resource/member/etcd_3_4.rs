@@ -23,20 +23,20 @@ fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
     ) else {
         return;
     };
-    let source_addresses = planned
+    let sources = planned
         .get(MEMBER.cluster().source_addresses())
         .entry(server)
         .as_list()
         .unwrap_or_default();
-    let source_addresses: Vec<&str> = source_addresses.iter().filter_map(Value::as_str).collect();
+    let sources: Vec<&str> = sources.iter().filter_map(Value::as_str).collect();
     let tls = planned.known(MEMBER.cluster().tls().enabled()).unwrap_or(true);
-    if source_addresses.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
+    if sources.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
         return;
     }
     diagnostics.push(
         MemberBlockRefusal::VersionRejectsSourceAddress {
             server,
-            source_addresses,
+            source_addresses: sources,
         }
         .into(),
     );
@@ -49,7 +49,7 @@ fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
     let version = planned.known(MEMBER.version()).map(Version::parse);
     let servers = planned.get(MEMBER.cluster().servers());
     let is_name = |address: &str| matches!(address.parse(), Ok(Address::Name(_)));
-    let reason = |server: &Value| {
+    let why = |server: &Value| {
         let name = server.known(SERVER.public_address()).is_some_and(is_name);
         let linked = server.known(SERVER.outbound_only()) == Some(true);
         linked
@@ -60,10 +60,10 @@ fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
         .as_map()
         .into_iter()
         .flatten()
-        .find_map(|(name, server)| Some((name, reason(server)?)));
-    if let (Some(Ok(version)), Some((name, reason))) = (version, found)
+        .find_map(|(name, server)| Some((name, why(server)?)));
+    if let (Some(Ok(version)), Some((server, why))) = (version, found)
         && version.minor() == MinorVersion::V3_4
     {
-        diagnostics.push(MemberBlockRefusal::ServerNeedsNewerVersion { server: name, reason }.into());
+        diagnostics.push(MemberBlockRefusal::ServerNeedsNewerVersion { server, reason: why }.into());
     }
 }

@@ -78,16 +78,17 @@ fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Op
     let (server, cluster) = (&member.server, &member.cluster.name);
     match departed {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
-        RemovalOutcome::ServerUnreachable { is_still_listed, error } => {
-            Some(Diagnostic::from(Warning::FilesLeftOnServer {
-                server,
-                was_last_member: is_still_listed,
-                revocation_lines: revocations::revoke_all_snippet(member),
-                cleanup_command: manual_cleanup::cleanup_command(leave.layout),
-                data_dir,
-                error,
-            }))
-        }
+        RemovalOutcome::ServerUnreachable {
+            is_still_listed: was_last,
+            error,
+        } => Some(Diagnostic::from(Warning::FilesLeftOnServer {
+            server,
+            was_last_member: was_last,
+            revocation_lines: revocations::revoke_all_snippet(member),
+            cleanup_command: manual_cleanup::cleanup_command(leave.layout),
+            data_dir,
+            error,
+        })),
         RemovalOutcome::BlockedByMounts(mounts) => {
             let detail = mounts::blocking_mounts_message(server, &mounts, "The member was removed from its cluster.")?;
             Some(mounts::with_mounts_code(delete_error(

@@ -269,13 +269,9 @@ impl Resource for MemberResource {
         let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
         {
             Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
-                let name = &decoded.member.server;
+                let server = &decoded.member.server;
                 let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
-                Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption {
-                    server: name,
-                    old_service,
-                })
-                .into()
+                Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption { server, old_service }).into()
             }
             Ok(decoded) if private.has_flag(PrivateFlag::ServerLostInRecovery) => {
                 self.forget_lost_member(&decoded).await

@@ -314,21 +314,21 @@ fn remove_cas(block: &mut Value) {
 fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
     // The version that wrote the member's data: the running one, or the one that ran last.
-    let running_version = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
-    if let (Some(running_version), Some(planned_version)) = (running_version, version(planned, MEMBER.version()))
-        && let Err(refusal) = running_version.classify_change_to(&planned_version)
+    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+    if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
+        && let Err(refusal) = before.classify_change_to(&after)
     {
         diagnostics.push(version_change_error(&refusal));
     }
-    if let (Some(running_version), Some(planned_version), true) = (
+    if let (Some(before), Some(planned_version), true) = (
         version(prior, MEMBER.running_version()),
         version(planned, MEMBER.version()),
         drift::is_adoption_pending(prior),
-    ) && running_version.minor() != planned_version.minor()
+    ) && before.minor() != planned_version.minor()
     {
         diagnostics.push(
             MemberBlockRefusal::AdoptionWithUpgrade {
-                running_version,
+                running_version: before,
                 planned_version,
             }
             .into(),
@@ -339,14 +339,13 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
         prior,
         planned,
     ));
-    if let (Some(running_version), Some(planned_version)) =
-        (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
+    if let (Some(before), Some(new_dir)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && changes_data_dir(prior, planned)
     {
         diagnostics.push(
             MemberBlockRefusal::MemberDataDirChanged {
-                old_dir: running_version,
-                new_dir: planned_version,
+                old_dir: before,
+                new_dir,
             }
             .into(),
         );

@@ -46,7 +46,7 @@ impl MemberResource {
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
             .zip(snapshot.min_minor_version)
-            .filter(|(version, required_minor_version)| version.major_minor().1 < *required_minor_version)
+            .filter(|(version, needs)| version.major_minor().1 < *needs)
             .map(
                 |(version, required_minor_version)| MemberBlockRefusal::VersionOlderThanSnapshot {
                     version,
@@ -55,8 +55,8 @@ impl MemberResource {
             );
         let too_small = quota_bytes(block)
             .filter(|quota| *quota <= snapshot.size_bytes)
-            .map(|quota| MemberBlockRefusal::QuotaBelowDataSize {
-                quota_bytes: quota,
+            .map(|quota_bytes| MemberBlockRefusal::QuotaBelowDataSize {
+                quota_bytes,
                 size_bytes: snapshot.size_bytes,
                 is_snapshot_size: true,
             });

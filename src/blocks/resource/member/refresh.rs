@@ -125,11 +125,11 @@ impl MemberResource {
             .inaccessible_path_message
             .iter()
             .chain(&observed.wrong_owner_message)
-            .map(|reason| remote_text::to_single_line(reason));
+            .map(|why| remote_text::to_single_line(why));
         let locked_out: Vec<Diagnostic> = locked_out
             .map(|reason| Warning::MemberCannotAccessFiles { server, reason }.into())
             .collect();
-        let tmpfiles_rule = observed.tmpfiles_lockout_rule.clone();
+        let reset = observed.tmpfiles_lockout_rule.clone();
         let installation = observed.other_installation.clone();
         let of_side_services = side_services::side_service_warnings(
             &decoded,
@@ -146,8 +146,14 @@ impl MemberResource {
         if !drift::is_adoption_pending(&state) {
             diagnostics.extend(adoption::other_installation_warnings(&installation, &state, true));
         }
-        if let Some(tmpfiles_rule) = tmpfiles_rule {
-            diagnostics.push(Warning::DirPermissionsResetAtBoot { server, tmpfiles_rule }.into());
+        if let Some(reset) = reset {
+            diagnostics.push(
+                Warning::DirPermissionsResetAtBoot {
+                    server,
+                    tmpfiles_rule: reset,
+                }
+                .into(),
+            );
         }
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
@@ -309,21 +315,21 @@ impl MemberResource {
         let mut diagnostics = looked.warnings_for_status(api, &status).await;
         let cluster = &decoded.member.cluster;
         let quota_bytes = decoded.member.quota_bytes();
-        if let Some(size_bytes) = status
+        if let Some(size) = status
             .db_size
-            .filter(|size_bytes| *size_bytes > quota_bytes / 5 * 4 && status.errors.is_empty())
+            .filter(|size| *size > quota_bytes / 5 * 4 && status.errors.is_empty())
             && looked
                 .connections
                 .session(cluster.token())
                 .once_per_run
                 .should_report("nearly full")
         {
-            let (server, in_use_bytes) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size_bytes));
+            let (server, in_use_bytes) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
             diagnostics.push(
                 Warning::DatabaseNearlyFull {
                     cluster: &cluster.name,
                     server,
-                    size_bytes,
+                    size_bytes: size,
                     in_use_bytes,
                     quota_bytes,
                 }

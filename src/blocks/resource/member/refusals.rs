@@ -93,13 +93,13 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     .at(MEMBER.data_dir())
             }
             MemberBlockRefusal::AdoptionWithUpgrade {
-                running_version: old_dir,
-                planned_version: new_dir,
+                running_version,
+                planned_version,
             } => {
                 let detail = format!(
-                    "The member runs etcd {old_dir} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
-                     {new_dir} in a later apply. This step changed nothing.",
-                    old_dir.minor()
+                    "The member runs etcd {running_version} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
+                     {planned_version} in a later apply. This step changed nothing.",
+                    running_version.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
@@ -205,33 +205,30 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The member's outgoing address is not in its certificate", detail)
                     .at(MEMBER.version())
             }
-            MemberBlockRefusal::ServerNeedsNewerVersion { server: name, reason } => {
+            MemberBlockRefusal::ServerNeedsNewerVersion { server, reason } => {
                 let detail = format!(
-                    "The server {name} of the cluster {reason}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
+                    "The server {server} of the cluster {reason}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
                         release of 3.4. Set `version` of every etcd_member to 3.5 or later. If the cluster already runs 3.4, upgrade it in an apply of \
-                        its own, before you add or change server {name}."
+                        its own, before you add or change server {server}."
                 );
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
             }
-            MemberBlockRefusal::DeleteBeforeAdoption {
-                server: name,
-                old_service,
-            } => {
+            MemberBlockRefusal::DeleteBeforeAdoption { server, old_service } => {
                 let detail = format!(
                     "The member was imported, and still belongs to {old_service}. The provider does not remove a member that it has not adopted. This step \
                      changed nothing. To adopt the member, leave it in the configuration, and apply.\n\nIf you want to stop managing the cluster, replace each of \
                      its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  \
                      }}\n}}"
                 );
-                Diagnostic::error(format!("Member {name} was not adopted yet"), detail).at(MEMBER.server())
+                Diagnostic::error(format!("Member {server} was not adopted yet"), detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::LostServerResponds { server: name } => {
+            MemberBlockRefusal::LostServerResponds { server } => {
                 let detail = format!(
-                    "Server {name} responds, but the cluster's `recovery` lists it as lost. This step changed nothing. If the lost servers are back, \
+                    "Server {server} responds, but the cluster's `recovery` lists it as lost. This step changed nothing. If the lost servers are back, \
                      remove `recovery`, put them back into the configuration, and apply. If only this server's data is gone, remove the server from \
                      `lost` and keep it in the configuration. To give the server up, shut the machine down, and apply again."
                 );
-                Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
+                Diagnostic::error(format!("Member {server} is not lost"), detail).at(MEMBER.server())
             }
         };
         error.with_default_code(Some(code))

@@ -60,18 +60,18 @@ impl UpdateEffect {
     fn certain_reason_labels(&self) -> Vec<&'static str> {
         let Self::AlreadyRunning {
             reasons_from_changes,
-            reasons_from_drift,
+            reasons_from_drift: of_drift,
         } = self
         else {
             return Vec::new();
         };
         let is_certain = |reason: &&RestartReason| **reason != RestartReason::BinaryReinstalled;
-        let reasons_from_drift = reasons_from_drift.iter().find(is_certain).map(|_| "drift");
+        let of_drift = of_drift.iter().find(is_certain).map(|_| "drift");
         let mut labels: Vec<&str> = reasons_from_changes
             .iter()
             .filter(is_certain)
             .map(|reason| reason.label())
-            .chain(reasons_from_drift)
+            .chain(of_drift)
             .collect();
         labels.dedup();
         labels

@@ -25,11 +25,11 @@ pub(super) fn side_service_warnings(
     let (member, server) = (&decoded.member, decoded.member.server.as_str());
     let service = reconnect::desired_service(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
-    let failure = service.failure(observed).filter(|_| member.tcp_retries2.is_none());
-    let not_closed = failure.map(|failure| MemberWarning::SilentConnectionsNotClosed {
+    let fault = service.failure(observed).filter(|_| member.tcp_retries2.is_none());
+    let not_closed = fault.map(|fault| MemberWarning::SilentConnectionsNotClosed {
         server,
         unit: unit_name(&service.name),
-        failure,
+        failure: fault,
         distribution: crate::config::distribution::Distribution::Etcd,
     });
     let missing = MissingTimerTools {

@@ -11,18 +11,21 @@ use crate::core::membership::member::ClusterAndMemberId;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn prior_member(prior: &Value, member_id: &MemberModel) -> PriorMember {
+pub(super) fn prior_member(prior: &Value, member: &MemberModel) -> PriorMember {
     // A recovered cluster is a new cluster, with other IDs.
-    if prior.known(MEMBER.cluster().token()) != Some(member_id.cluster.token()) {
+    if prior.known(MEMBER.cluster().token()) != Some(member.cluster.token()) {
         return PriorMember::default();
     }
     let id = |name: Field<String>| u64::from_str_radix(prior.known(name)?, 16).ok();
     let ids = id(MEMBER.cluster_id()).zip(id(MEMBER.member_id()));
-    let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member_id.server)).ok();
+    let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member.server)).ok();
     PriorMember {
-        ids: ids.map(|(cluster_id, member_id)| ClusterAndMemberId { cluster_id, member_id }),
+        ids: ids.map(|(cluster_id, member)| ClusterAndMemberId {
+            cluster_id,
+            member_id: member,
+        }),
         server_at_old_address: server.filter(|before| {
-            member_id
+            member
                 .server()
                 .is_some_and(|now| before.ssh_address() != now.ssh_address() || before.ssh != now.ssh)
         }),

@@ -18,11 +18,11 @@ const MIN_VERSION_ADVISED_BEFORE_3_6: (u64, u64, u64) = (3, 5, 32);
 impl MemberResource {
     pub(super) async fn check_minor_version_change(&self, prior: &Value, planned: &Value) -> Diagnostics {
         let version = |block: &Value, name: Field<String>| Version::parse(block.known(name)?).ok();
-        let running_version = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
-        let (Some(running_version), Some(to)) = (running_version, version(planned, MEMBER.version())) else {
+        let from = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+        let (Some(from), Some(to)) = (from, version(planned, MEMBER.version())) else {
             return Diagnostics::new();
         };
-        let goes_back = match running_version.classify_change_to(&to) {
+        let goes_back = match from.classify_change_to(&to) {
             Ok(VersionChange::NextMinor) => false,
             Ok(VersionChange::PreviousMinor) => true,
             _ => return Diagnostics::new(),
@@ -32,13 +32,10 @@ impl MemberResource {
         };
         let allowed = planned.get(MEMBER.allow_downgrade());
         let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
-        let mut reported = match self
-            .check_change_against_cluster(&decoded, (&running_version, &to), allowed)
-            .await
-        {
+        let mut reported = match self.check_change_against_cluster(&decoded, (&from, &to), allowed).await {
             Some(reported) => reported,
             None if goes_back && !allowed => version_change_error(&VersionRefusal::Downgrade {
-                from: running_version.clone(),
+                from: from.clone(),
                 to: to.clone(),
             })
             .into(),
@@ -54,10 +51,10 @@ impl MemberResource {
         };
         if !goes_back
             && to.minor() == MinorVersion::V3_6
-            && running_version.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
+            && from.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
             && is_first("old patch level")
         {
-            reported.push(Warning::UpgradeFromOldPatch { running_version }.into());
+            reported.push(Warning::UpgradeFromOldPatch { running_version: from }.into());
         }
         if !goes_back && !reported.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
@@ -77,10 +74,10 @@ impl MemberResource {
     async fn check_change_against_cluster(
         &self,
         decoded: &DecodedMember,
-        (from, target_version): (&Version, &Version),
+        (from, to): (&Version, &Version),
         allowed: bool,
     ) -> Option<Diagnostics> {
-        if target_version > from && target_version.minor() > MinorVersion::V3_6 {
+        if to > from && to.minor() > MinorVersion::V3_6 {
             return Some(Diagnostics::new());
         }
         let DecodedMember {
@@ -110,28 +107,25 @@ impl MemberResource {
                 .should_report(what)
         };
         let cluster = member.cluster.name.as_str();
-        let reported: Option<Diagnostic> = if target_version < from {
+        let reported: Option<Diagnostic> = if to < from {
             let versions = examined
                 .query_versions(topology, Some(from.major_minor().1))
                 .await
                 .ok()?;
-            let way = |allowed| versions.downgrade_path(target_version.major_minor().1, allowed);
-            let (from, target_version) = (from.clone(), target_version.clone());
+            let way = |allowed| versions.downgrade_path(to.major_minor().1, allowed);
+            let (from, to) = (from.clone(), to.clone());
             match (way(allowed), way(false)) {
-                (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade {
-                    from,
-                    to: target_version,
-                })),
+                (DowngradePath::NotPossible, _) => Some(version_change_error(&VersionRefusal::Downgrade { from, to })),
                 (_, DowngradePath::NotPossible) => is_first("downgrade").then(|| {
                     Warning::Downgrade {
                         cluster,
-                        target_version,
+                        target_version: to,
                     }
                     .into()
                 }),
                 _ => None,
             }
-        } else if target_version.minor() == MinorVersion::V3_6 {
+        } else if to.minor() == MinorVersion::V3_6 {
             match examined.detect_v2_api_usage(false).await.ok()? {
                 V2ApiUsage::HasKeys => Some(version_change_error(&member.v2_data_refusal(layout))),
                 V2ApiUsage::TracesOnly => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),

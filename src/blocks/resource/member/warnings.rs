@@ -195,17 +195,14 @@ impl From<Warning<'_>> for Diagnostic {
                 format!("A reboot may lock the member on {server} out of its directories"),
                 format!("On server {server}, {tmpfiles_rule}"),
             ),
-            Warning::LeaderTimerToolsMissing {
-                server,
-                missing: missing_tools,
-            } => {
+            Warning::LeaderTimerToolsMissing { server, missing } => {
                 let steps = [
                     (
-                        missing_tools.lacks_ss,
+                        missing.lacks_ss,
                         "It lacks `ss`: install the package iproute2 or iproute. ",
                     ),
                     (
-                        missing_tools.lacks_etcdctl,
+                        missing.lacks_etcdctl,
                         "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
                     ),
                 ];
@@ -232,16 +229,14 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::DownloadToolsMissing {
-                server: name,
-                missing_tools,
-            } => {
+            Warning::DownloadToolsMissing { server, missing_tools } => {
                 let detail = format!(
                     "The server needs these programs to download and unpack etcd: {}. Unless another resource installs them first, the apply fails at \
                      this member. Install the programs there, or set `binary.upload` or `binary.host_path`.",
                     missing_tools.join(", ")
                 );
-                Diagnostic::warning(code, format!("Server {name} can't download etcd yet"), detail).at(MEMBER.version())
+                Diagnostic::warning(code, format!("Server {server} can't download etcd yet"), detail)
+                    .at(MEMBER.version())
             }
             Warning::SnapshotDiskNotMounted { server, mount_point } => {
                 let detail = format!(
@@ -291,7 +286,7 @@ impl From<Warning<'_>> for Diagnostic {
                 } else {
                     ""
                 };
-                let (running_version, target_version) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
+                let (from, to) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
                 let back = match new_version.minor() {
                     MinorVersion::V3_4 | MinorVersion::V3_5 => "After that, a downgrade is not possible",
                     _ => {
@@ -299,11 +294,10 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                 };
                 let detail = format!(
-                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{running_version} no longer starts on that data. {back}. Take a \
+                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {back}. Take a \
                      snapshot of the cluster before you apply.{twice} The members are upgraded one at a time."
                 );
-                let summary =
-                    format!("Cluster {cluster} converts its data from etcd 3.{running_version} to 3.{target_version}");
+                let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::CertificateLifetimeExtended { cluster } => {
@@ -399,12 +393,12 @@ impl From<Warning<'_>> for Diagnostic {
                 leader_and_round_trip: (leader, far),
                 nearer_and_round_trip: (nearer, near),
                 nearer_member_id,
-                suggested_networks,
+                suggested_networks: networks,
             } => {
-                let lasting = match suggested_networks {
-                    Some(suggested_networks) => format!(
+                let lasting = match networks {
+                    Some(networks) => format!(
                         "To have the leadership return by itself after reboots and crashes, add this line to the etcd_cluster:\n\n  leader_networks = {:?}",
-                        Vec::from_iter(suggested_networks)
+                        Vec::from_iter(networks)
                     ),
                     None => format!(
                         "Once `leader_networks` is applied, a timer moves the leadership while all members are healthy, at most once in five minutes. \
@@ -460,14 +454,14 @@ impl From<Warning<'_>> for Diagnostic {
                 others_have_quorum,
                 log_tail,
             } => {
-                let unverified_members = match others_have_quorum {
+                let others = match others_have_quorum {
                     true => "The other members have a quorum without this member.",
                     false => {
                         "The member may be waiting for a quorum: too few of the other servers were reached to tell."
                     }
                 };
                 let detail = format!(
-                    "{unverified_members} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log_tail}"
+                    "{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log_tail}"
                 );
                 let summary = format!("The member on server {server} is running but does not respond");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
@@ -532,15 +526,15 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("Addresses have changed, and {}.", peer_messages.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
-            Warning::MemberOnlyRemovedFromState { server: name } => {
+            Warning::MemberOnlyRemovedFromState { server } => {
                 let detail = "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.";
-                Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail)
+                Diagnostic::warning(code, format!("Member {server} was only removed from the state"), detail)
                     .at(MEMBER.server())
             }
             Warning::FilesLeftOnServer {
-                server: name,
+                server,
                 was_last_member,
-                revocation_lines: to_revoke,
+                revocation_lines,
                 cleanup_command,
                 data_dir,
                 error,
@@ -551,9 +545,9 @@ impl From<Warning<'_>> for Diagnostic {
                     "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
                      removal itself needs no further action."
                 };
-                let revoke = match to_revoke {
-                    Some(revocation_lines) => format!(
-                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{revocation_lines}Then rotate the \
+                let revoke = match revocation_lines {
+                    Some(listed) => format!(
+                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then rotate the \
                          CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
                     ),
                     None => String::new(),
@@ -562,20 +556,20 @@ impl From<Warning<'_>> for Diagnostic {
                     "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {cleanup_command}\n\nNever run that on a new machine at its \
                      address. The member's data stays in {data_dir}. The server could not be reached: {error}"
                 );
-                Diagnostic::warning(code, format!("The member's files stay on server {name}"), detail)
+                Diagnostic::warning(code, format!("The member's files stay on server {server}"), detail)
                     .at(MEMBER.server())
             }
             Warning::LastMemberStopped {
-                server: name,
+                server,
                 cluster,
                 data_dir,
             } => {
                 let detail = format!(
                     "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data_dir} until the cluster is destroyed. If \
-                     you are destroying the cluster, no action is needed. To keep the cluster, put the member on {name} back into the configuration: it \
+                     you are destroying the cluster, no action is needed. To keep the cluster, put the member on {server} back into the configuration: it \
                      then continues with its data. Until then no other member can join."
                 );
-                let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
+                let summary = format!("The last member of cluster {cluster} is stopped on server {server}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
         }

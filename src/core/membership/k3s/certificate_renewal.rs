@@ -19,12 +19,12 @@ pub fn find_expiring_certificates(
     restarted_with: Option<i64>,
     now: i64,
 ) -> Option<ExpiringCertificates> {
-    let earliest_expiry = ends
+    let at = ends
         .min()
-        .filter(|earliest_expiry| earliest_expiry.saturating_sub(now) < RENEW_BEFORE_EXPIRY_SECONDS)?;
-    let restart_did_not_renew = restarted_with == Some(earliest_expiry);
+        .filter(|at| at.saturating_sub(now) < RENEW_BEFORE_EXPIRY_SECONDS)?;
+    let restart_did_not_renew = restarted_with == Some(at);
     Some(ExpiringCertificates {
-        earliest_expiry,
+        earliest_expiry: at,
         restart_did_not_renew,
     })
 }

@@ -263,12 +263,12 @@ impl fmt::Display for MemberRefusal {
                 "no running member is listed at the peer URL of its server, so this member can't reach the cluster to join it. The update of a running \
                  member corrects its peer URL. Apply again, without `-target`",
             ),
-            MemberRefusal::PeersMustRestartFirst(planned_servers) => write!(
+            MemberRefusal::PeersMustRestartFirst(servers) => write!(
                 f,
                 "connections from this server to the peer port of {} are refused, so this member was not added. A running member listens on a new \
                  `public_address` only after its restart. Apply again, without `-target`. If that restart is refused too, remove the new servers from \
                  the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
-                planned_servers.join(", ")
+                servers.join(", ")
             ),
             MemberRefusal::RestartWouldLoseQuorum { voters, healthy } => write!(
                 f,

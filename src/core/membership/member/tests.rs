@@ -311,9 +311,7 @@ fn a_stopped_member_starts_only_with_a_compatible_version() {
         has_unreadable_log_entries,
         ..with_bootstrap_permit()
     };
-    let step = |last, has_unreadable_log_entries| {
-        next_step(&stopped(last, has_unreadable_log_entries), &desired_initial_member())
-    };
+    let step = |last, old_entries| next_step(&stopped(last, old_entries), &desired_initial_member());
     assert_eq!(step(5, false), Step::InstallAndStart(StartMode::ResumeWithData));
     assert_eq!(step(6, false), Step::InstallAndStart(StartMode::ResumeWithData));
     assert_eq!(step(6, true), Step::InstallAndStart(StartMode::WithOldFiles));
@@ -566,7 +564,7 @@ fn a_member_has_two_peer_urls_while_its_port_changes() {
         verify_peer_connections: false,
         ..desired_initial_member()
     };
-    let step = |listed_peer_urls, restart_needed| next_step(&running(listed_peer_urls, restart_needed), &desired);
+    let step = |peer_url, restart_needed| next_step(&running(peer_url, restart_needed), &desired);
     assert_eq!(
         step(ListedPeerUrls::OnlyOld, true),
         Step::Perform(Operation::AddPeerUrl)

@@ -47,16 +47,16 @@ fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
         Row::from_pair(pair, format!("{answering} answers there"), remedy)
     };
     Some(match &pair.outcome {
-        DialOutcome::PortClosed(reason) if pair.has_no_common_ip_family() => {
+        DialOutcome::PortClosed(why) if pair.has_no_common_ip_family() => {
             let (one, other) = (from.min(to), from.max(to));
             let remedy = format!("{one} and {other} share no address family: one has only IPv4, the other only IPv6");
-            PreflightIssue::table_row_error("no-common-address-family", Row::from_pair(pair, reason.clone(), remedy))
+            PreflightIssue::table_row_error("no-common-address-family", Row::from_pair(pair, why.clone(), remedy))
         }
-        DialOutcome::PortClosed(reason) => {
+        DialOutcome::PortClosed(why) => {
             let source = pair.source_for_firewall_rule().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
-            PreflightIssue::table_row_error("peer-port-closed", Row::from_pair(pair, reason.clone(), remedy))
+            PreflightIssue::table_row_error("peer-port-closed", Row::from_pair(pair, why.clone(), remedy))
         }
         DialOutcome::LinkDown {
             outbound_server,
@@ -102,8 +102,8 @@ fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
         DialOutcome::WrongServerResponded(name) => {
             PreflightIssue::table_row_error("other-server-answers", leads_elsewhere(name))
         }
-        DialOutcome::NotTested(reason) => {
-            let text = format!("Whether {from} reaches {to} could not be tested: {reason}");
+        DialOutcome::NotTested(why) => {
+            let text = format!("Whether {from} reaches {to} could not be tested: {why}");
             PreflightIssue::new("peer-port-untried", Severity::Warning, text)
         }
         DialOutcome::Open(_) => return None,

@@ -198,7 +198,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let list = survey.map(|survey| self.backend.member_list(&survey));
         let removals = fleet.removed_servers.iter().map(|(name, observation)| {
-            let contents = observation.as_ref().ok().map(|observation| ServerContents {
+            let there = observation.as_ref().ok().map(|observation| ServerContents {
                 member_is_running: observation.member_is_running,
                 member_data_dir: observation.contents.member_data_dir.clone(),
                 stays_under_name: server_on_same_machine(&observation.machine, places).map(str::to_owned),
@@ -209,13 +209,17 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                     .member_id_on_server(name)
                     .map_or(MemberListing::NotListed, MemberListing::ListedWithId),
             };
-            let decision = match (by_list, contents) {
-                (true, contents) => decide_server_removal(&ServerToRemove { contents, list_status }),
+            let decision = match (by_list, there) {
+                (true, there) => decide_server_removal(&ServerToRemove {
+                    contents: there,
+                    list_status,
+                }),
                 (false, None) => ServerRemovalDecision::SkipUnreachable,
                 // A single k3s server may be a whole cluster.
-                (false, contents) if self.change.kind != ClusterKind::Etcd => {
-                    decide_server_removal(&ServerToRemove { contents, list_status })
-                }
+                (false, there) if self.change.kind != ClusterKind::Etcd => decide_server_removal(&ServerToRemove {
+                    contents: there,
+                    list_status,
+                }),
                 (
                     false,
                     Some(ServerContents {

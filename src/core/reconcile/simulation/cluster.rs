@@ -188,9 +188,9 @@ impl ClusterCall {
             Self::Delete(previous) => (ClusterCallResult::default(), on(previous).delete().await),
             Self::Create {
                 peer_ports,
-                tainted_cluster,
+                tainted_cluster: cleared,
             } => {
-                if let Some(previous) = tainted_cluster {
+                if let Some(previous) = cleared {
                     let outcome = on(previous).delete().await;
                     if !matches!(outcome, CallOutcome::Done) {
                         return (ClusterCallResult::default(), outcome);
@@ -205,10 +205,10 @@ impl ClusterCall {
                 let (made, outcome) = new
                     .create_or_update(peer_ports, &AddressMistakes::default(), &ServerSet::new())
                     .await;
-                let tainted_cluster = tainted_cluster.is_some();
+                let cleared = cleared.is_some();
                 (
                     ClusterCallResult {
-                        cleaned_up_tainted: tainted_cluster,
+                        cleaned_up_tainted: cleared,
                         ..made
                     },
                     outcome,

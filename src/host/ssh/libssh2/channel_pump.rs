@@ -82,19 +82,19 @@ impl ChannelPump {
     pub(super) fn new(
         channel: ssh2::Channel,
         starting_command: Option<String>,
-        local_socket: IoThreadEnd,
+        local: IoThreadEnd,
         local_stderr: Option<IoThreadEnd>,
         opened: oneshot::Sender<Result<(), String>>,
     ) -> Self {
         // Both directions share the socket: a copy of it would need a descriptor that may not be left.
-        let local_socket = Arc::new(local_socket);
+        let local = Arc::new(local);
         let mut lane = Self {
             channel,
             starting_command,
             open_result: Some(opened),
-            stdout: IncomingBuffer::new(Arc::clone(&local_socket)),
+            stdout: IncomingBuffer::new(Arc::clone(&local)),
             outgoing: OutgoingBuffer {
-                local_socket,
+                local_socket: local,
                 buffer: vec![0; BUFFER_BYTES].into(),
                 pending_start: 0,
                 pending_end: 0,
@@ -102,7 +102,7 @@ impl ChannelPump {
                 eof_was_sent: false,
                 caller_dropped_stream: false,
             },
-            stderr: local_stderr.map(|local_socket| IncomingBuffer::new(Arc::new(local_socket))),
+            stderr: local_stderr.map(|local| IncomingBuffer::new(Arc::new(local))),
             is_closing: false,
         };
         if lane.starting_command.is_none() {

@@ -52,14 +52,14 @@ impl SessionLoop {
             session_socket,
             channel_requests,
             wakeup_socket,
-            keep_alive_interval,
+            keep_alive_interval: keep_alive,
             status,
             opens_spare_channel,
         } = channels;
         session.set_blocking(false);
         // libssh2 counts in whole seconds, and takes none for never.
-        let keep_alive_interval = round_up_to_seconds(keep_alive_interval);
-        session.set_keepalive(true, u32::try_from(keep_alive_interval.as_secs()).unwrap_or(u32::MAX));
+        let keep_alive = round_up_to_seconds(keep_alive);
+        session.set_keepalive(true, u32::try_from(keep_alive.as_secs()).unwrap_or(u32::MAX));
         let now = Instant::now();
         Self {
             session,
@@ -74,9 +74,9 @@ impl SessionLoop {
             } else {
                 SpareChannel::None
             },
-            keep_alive_interval,
+            keep_alive_interval: keep_alive,
             last_received_at: now,
-            next_keep_alive: now + keep_alive_interval,
+            next_keep_alive: now + keep_alive,
         }
     }
 

@@ -34,22 +34,22 @@ impl member::k3s::K3sFleet for K3sServerBackend<'_, '_> {
         .await;
         let reached = observed
             .iter()
-            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
-        let with_data = reached.filter(|(_, seen)| {
-            seen.contents.data == k3s::DatastoreState::EtcdData
-                && seen.contents.cluster_id.as_deref() == Some(cluster.id())
+            .filter_map(|(name, observed)| Some((name, observed.as_ref().ok()?)));
+        let with_data = reached.filter(|(_, observed)| {
+            observed.contents.data == k3s::DatastoreState::EtcdData
+                && observed.contents.cluster_id.as_deref() == Some(cluster.id())
         });
-        let shared_options = with_data.map(|(name, seen)| {
+        let options = with_data.map(|(name, observed)| {
             (
                 name.clone(),
-                parse_shared_options(seen.options_yaml.as_deref().unwrap_or_default()),
+                parse_shared_options(observed.options_yaml.as_deref().unwrap_or_default()),
             )
         });
-        let shared_options: BTreeMap<_, _> = shared_options.collect();
-        self.lock_last_survey().certificate_source_server = shared_options.keys().next().cloned();
+        let options: BTreeMap<_, _> = options.collect();
+        self.lock_last_survey().certificate_source_server = options.keys().next().cloned();
         ObservedFleet {
             servers: observe::to_decision_input(&observed),
-            shared_options,
+            shared_options: options,
         }
     }
 

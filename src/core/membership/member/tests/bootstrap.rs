@@ -165,12 +165,7 @@ fn an_abandoned_initial_member_is_removed_first() {
         })),
         ..with_bootstrap_permit()
     };
-    let no_room = |healthy_other_voters| {
-        Step::Refuse(MemberRefusal::TooFewHealthyToAddMember {
-            voters: 3,
-            healthy: healthy_other_voters,
-        })
-    };
+    let no_room = |healthy| Step::Refuse(MemberRefusal::TooFewHealthyToAddMember { voters: 3, healthy });
     assert_eq!(next_step(&joins(2, false), &desired_initial_member()), no_room(2));
     assert_eq!(
         next_step(&joins(2, true), &desired_initial_member()),

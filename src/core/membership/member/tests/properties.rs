@@ -283,8 +283,7 @@ fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
 }
 
 fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
-    let cluster_token =
-        prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
+    let token = prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
     let data = prop_oneof![3 => Just(DataDirState::Empty), 2 => Just(DataDirState::MemberData), 1 => Just(DataDirState::ForeignFiles)];
     let service = prop_oneof![
         Just(MemberServiceState::Stopped),
@@ -292,7 +291,7 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
         Just(MemberServiceState::Failed)
     ];
     let port = prop_oneof![5 => Just(None), 1 => Just(Some((2380, "nginx".to_owned())))];
-    let list_status = prop_oneof![
+    let listed = prop_oneof![
         Just(MemberListStatus::NotListed),
         Just(MemberListStatus::Unstarted),
         Just(MemberListStatus::Voter),
@@ -306,10 +305,10 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
         any::<bool>(),
         any::<bool>(),
     );
-    let observed = (cluster_token.clone(), cluster_token, data, service, flags, port).prop_map(
+    let observed = (token.clone(), token, data, service, flags, port).prop_map(
         |(
             bootstrap_permit_token,
-            cluster_token,
+            token,
             data,
             service,
             (permit_matches_peer_urls, files_are_up_to_date, restart_needed, peer_addresses_changed, expired, ended),
@@ -318,7 +317,7 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
             MemberFixture {
                 bootstrap_permit_token,
                 permit_matches_peer_urls,
-                cluster_token,
+                cluster_token: token,
                 data,
                 data_is_from_snapshot: false,
                 service,
@@ -342,7 +341,7 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
     ];
     (
         observed,
-        list_status,
+        listed,
         0usize..8,
         0usize..8,
         0usize..5,
@@ -352,15 +351,15 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
         prop_oneof![3 => Just(ListedPeerUrls::OnlyDesired), 1 => Just(ListedPeerUrls::DesiredAndOld), 1 => Just(ListedPeerUrls::OnlyOld)],
     )
         .prop_map(
-            |(observed, list_status, other_voters, healthy, elsewhere, leads, others_await_restart, adoption, listed_peer_urls)| MemberSimulation {
+            |(observed, listed, other_voters, healthy, elsewhere, leads, others_await_restart, adoption, listed_peer_urls)| MemberSimulation {
                 listed_peer_urls,
-                is_leader: leads && list_status == MemberListStatus::Voter,
+                is_leader: leads && listed == MemberListStatus::Voter,
                 member: align_with_adoption_stage(MemberFixture {
                     others_await_restart,
                     adoption,
                     ..observed
                 }),
-                list_status,
+                list_status: listed,
                 other_voters,
                 healthy_other_voters: healthy.min(other_voters),
                 other_initial_members_started: elsewhere,

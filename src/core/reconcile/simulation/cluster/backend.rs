@@ -151,23 +151,23 @@ impl Backend for SimulatedClusterBackend<'_> {
 
     async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
         let each = |names| self.observe_servers(names, &self.address_mistakes.pointing_at_empty_machine);
-        let desired_servers = server_names(self.servers);
-        let (desired_servers, removed_servers) = tokio::join!(each(&desired_servers), each(leave));
+        let staying = server_names(self.servers);
+        let (staying, removed_servers) = tokio::join!(each(&staying), each(leave));
         let mut k3s_servers = self.cluster.simulation.lock().observe_k3s_servers(self.servers);
-        for (name, _) in desired_servers.iter().filter(|(_, observation)| observation.is_err()) {
+        for (name, _) in staying.iter().filter(|(_, observation)| observation.is_err()) {
             k3s_servers.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
         }
         if self.cluster.prior_state.is_some() {
             recognize_own_k3s_data(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s_servers);
         }
-        let lends = desired_servers
+        let lends = staying
             .values()
             .chain(removed_servers.values())
             .flatten()
             .any(|observation| observation.machine.member_name.is_some());
         self.has_borrowed_certificate.store(lends, Ordering::Relaxed);
         ObservedFleet {
-            desired_servers,
+            desired_servers: staying,
             removed_servers,
             k3s_servers,
         }

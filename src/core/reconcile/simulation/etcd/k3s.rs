@@ -10,7 +10,7 @@ impl Simulation {
     /// the error is the resulting state of the service.
     pub(super) fn start_k3s(&mut self, server: ServerId, files: MemberSettings) -> Result<(), ProcessState> {
         let machine = &mut self.machines[server];
-        let (history_index, member_id, log_length) = if machine.has_k3s_tombstone {
+        let (history, id, log_length) = if machine.has_k3s_tombstone {
             (machine.bootstrap_permit, machine.join_permit) = (None, None);
             return Err(ProcessState::Failed);
         } else if machine.data.is_some() {
@@ -22,16 +22,16 @@ impl Simulation {
             (self.cluster_histories.len() - 1, initial_member_id(server), 1)
         } else if machine.join_permit.is_some() {
             // If it can't join, systemd starts it again.
-            let (history_index, member_id) = self.self_join_as_learner(server, files).ok_or(ProcessState::Crashed)?;
+            let (history, id) = self.self_join_as_learner(server, files).ok_or(ProcessState::Crashed)?;
             self.count_event("k3s joined");
-            (history_index, member_id, 0)
+            (history, id, 0)
         } else {
             return Err(ProcessState::Failed);
         };
         self.machines[server].data = Some(MemberData {
-            has_corrupt_value: self.is_leader_data_corrupt(history_index),
-            history_index,
-            member_id,
+            has_corrupt_value: self.is_leader_data_corrupt(history),
+            history_index: history,
+            member_id: id,
             log_length,
             storage_minor_version: files.minor_version,
             file_state: DataFileState::Readable,

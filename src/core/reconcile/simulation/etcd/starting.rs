@@ -190,15 +190,15 @@ impl Simulation {
         let initial_members = machine.bootstrap_peers.clone();
         let same = |of: &ClusterHistory| of.token == token && of.initial_members == initial_members && !of.is_defunct;
         let member_id = initial_member_id(server);
-        let history_index = match self.cluster_histories.iter().position(same) {
-            Some(history_index) => history_index,
+        let history = match self.cluster_histories.iter().position(same) {
+            Some(history) => history,
             None => {
                 self.cluster_histories
                     .push(ClusterHistory::new(token, &initial_members));
                 self.cluster_histories.len() - 1
             }
         };
-        let of = &self.cluster_histories[history_index];
+        let of = &self.cluster_histories[history];
         if of.ever_had_leader && of.member_list().get(&member_id).is_some_and(|own| own.has_started) {
             return Err(format!("s{server} founds, and has founded before"));
         }
@@ -206,7 +206,7 @@ impl Simulation {
         Ok(Some(MemberData {
             has_corrupt_value: false,
             file_state: DataFileState::Readable,
-            history_index,
+            history_index: history,
             member_id,
             log_length: 1,
             storage_minor_version: files.minor_version,

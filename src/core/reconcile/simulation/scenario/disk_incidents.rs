@@ -82,20 +82,20 @@ fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident:
     let Machine {
         address,
         network_partition,
-        data,
+        data: log,
         ..
     } = simulation.machines[server];
-    simulation.ids_in_state.extend(data.map(|data| (server, data.ids())));
+    simulation.ids_in_state.extend(log.map(|log| (server, log.ids())));
     let machine = &mut simulation.machines[server];
     match incident {
         DiskIncident::VolumeMovedToNewMachine | DiskIncident::ClonedVolume | DiskIncident::StaleVolume => {
             *machine = Machine {
                 address,
                 network_partition,
-                data,
+                data: log,
                 old_machine_runs_member: incident == DiskIncident::ClonedVolume,
-                member_with_stale_log: data
-                    .map(|data| data.member_id)
+                member_with_stale_log: log
+                    .map(|log| log.member_id)
                     .filter(|_| incident == DiskIncident::StaleVolume),
                 ..Machine::new()
             };

@@ -38,8 +38,8 @@ fn any_server_mask() -> impl Strategy<Value = u16> {
 
 fn any_step() -> impl Strategy<Value = ScenarioStep> {
     let when = || prop_oneof![0usize..60, 0usize..600];
-    let servers_without_member = prop_oneof![4 => Just(0), 1 => any_server_mask()];
-    let members_to_replace = prop_oneof![4 => Just(0), 1 => any_server_mask()];
+    let without = prop_oneof![4 => Just(0), 1 => any_server_mask()];
+    let replace = prop_oneof![4 => Just(0), 1 => any_server_mask()];
     let interrupted = || prop::option::weighted(0.2, when());
     let places = (
         prop::option::weighted(0.1, (0..MAX_SERVERS, 0..MAX_SERVERS)),
@@ -48,17 +48,11 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
         (any::<bool>(), prop::bool::weighted(0.1)),
     );
     // Whether options change, and whether etcd starts with the new ones.
-    let changes_options = (any::<bool>(), prop::bool::weighted(0.2));
+    let roll = (any::<bool>(), prop::bool::weighted(0.2));
     // Now and then the only member is to be on another server.
-    let toggled_servers =
-        prop_oneof![8 => (any_server_mask(), servers_without_member), 2 => (0..2).prop_map(|other| (0, 1u16 << other))];
+    let servers = prop_oneof![8 => (any_server_mask(), without), 2 => (0..2).prop_map(|other| (0, 1u16 << other))];
     (
-        (
-            toggled_servers,
-            changes_options,
-            prop::bool::weighted(0.3),
-            members_to_replace,
-        ),
+        (servers, roll, prop::bool::weighted(0.3), replace),
         (1usize..=10, prop::bool::weighted(0.2), interrupted(), interrupted()),
         places,
         prop::collection::vec((when(), any_fault()), 0..5),
@@ -74,12 +68,7 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
     )
         .prop_map(
             |(
-                (
-                    (toggled_servers, servers_without_member),
-                    (changes_options, new_options_are_invalid),
-                    changes_version,
-                    members_to_replace,
-                ),
+                ((servers, without), (roll, new_options_are_invalid), changes_version, replace),
                 (parallelism, has_concurrent_run, killed_at_step, interrupted_at_step),
                 (
                     swapped_servers,
@@ -90,12 +79,12 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
                 faults,
                 event,
             )| ScenarioStep {
-                toggled_servers,
-                servers_without_member,
-                changes_options,
+                toggled_servers: servers,
+                servers_without_member: without,
+                changes_options: roll,
                 new_options_are_invalid,
                 changes_version,
-                members_to_replace,
+                members_to_replace: replace,
                 create_before_destroy,
                 renames_member_block,
                 swapped_servers,
